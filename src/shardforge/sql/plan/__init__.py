@@ -13,6 +13,6 @@ PURE, and so is every module of the package.
 
 from shardforge.sql.plan.planner import SWITCHES, Plan, plan
 
-INTERRUPTIBLE = True  # the alarm may interrupt planning, which uses only the statement and a catalog snapshot
+INTERRUPTIBLE = True  # planning can be preempted: it uses only the statement and a catalog snapshot
 
 __all__ = ["SWITCHES", "Plan", "plan"]

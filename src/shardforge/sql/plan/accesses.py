@@ -86,13 +86,14 @@ class Access:
     arms: tuple[Access, ...] = ()
     """For an index union: the accesses whose rows are combined without duplicates. `index` is the primary index."""
     only_if: Expression | None = None
-    """For a union arm: unless this is true, the arm finds nothing and its values, which might fail, are not
-    computed.
+    """For a union arm, a precondition.
+
+    If it is not true, the arm finds nothing and skips its values, which may fail.
     """
     within: Access | None = None
-    """For a union or a search: spans of the primary index. Rows outside them need not be fetched."""
+    """For a union or an inverted index search: spans of the primary index. Rows outside them need not be fetched."""
     once: bool = False
-    """Whether `conditions` must not be evaluated per row, because that would reveal rows hidden by a barrier."""
+    """Whether `conditions` must not be evaluated per row, which would reveal rows hidden by a security barrier."""
 
     @property
     def whole(self) -> bool:
@@ -111,7 +112,10 @@ class Access:
 
 
 class Count(NamedTuple):
-    """A probe for a `Lead`: its plan number `plan` costs half the join's estimate if `accesses` have `most` entries."""
+    """A run-time test by which a `nodes.Lead` chooses its join plan number `plan`.
+
+    If `accesses` have `most` entries in total, that plan is estimated to cost half as much as the default plan.
+    """
 
     accesses: tuple[tuple[Table, Access], ...]
     most: int

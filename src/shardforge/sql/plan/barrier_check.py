@@ -1,10 +1,12 @@
 """Verifies that a finished plan evaluates no expression from above a security barrier on rows the barrier hides.
 
+A barrier is a row security policy or a `security_barrier` view. The planner runs this check on every plan that has one.
+
 A row is *pending* for a barrier from the scan that reads it up to the node that is marked as having cleared that
 barrier. An operation on pending rows must be leakproof, or must occur below that barrier in the bound statement. This
-also applies to subqueries and to calls without column arguments, except in the key or guard that a scan evaluates when
-it starts. The check is independent of the planner: it uses the statement as it was before the rewrite rules, and has
-its own list of leakproof operations.
+also applies to subqueries and to calls without column arguments, except in the key or precondition that a scan
+evaluates when it starts. The check is independent of the planner: it uses the statement as it was before the rewrite
+rules, and has its own list of leakproof operations.
 
 The check fails closed. It rejects a plan that has an unknown kind of node or has lost a barrier. An unknown kind of
 expression counts as not leakproof, and a new field of a node is checked like any other.
@@ -143,9 +145,10 @@ class _Barrier:
         deciding = self._closure(walk.references(others))
         self._anywhere = self._operations((others, [value for column, value in outputs if column in deciding]))
         self._as_output = self._operations(outputs)
-        """An output that only the outer query uses is allowed only in a select list.
+        """The operations in the outputs below the barrier.
 
-        As a sort key it came from above.
+        If only the outer query uses such an output, it is allowed only in a select list. A sort on it would come from
+        above the barrier.
         """
         self.has_exists = any(isinstance(part, tree.Subquery) and part.kind == "exists" for part in parts)
 
@@ -243,15 +246,15 @@ class _Check:
             case nodes.VectorScan(scan=scan, race=race, condition=condition):
                 self._expressions(node, condition, self._inputs(scan, (), outer) | outer)
                 return self._rows(race or scan, outer)
-            case nodes.Race(scan=scan, rivals=rivals):  # a rival's start depends on the scan's row count
+            case nodes.Race(scan=scan, rivals=rivals):  # whether a rival index is read depends on the scan's row count
                 self._expressions(node, [rival.access for rival in rivals], self._inputs(scan, (), outer))
         plans = [one for name in names for one in _plans_in(getattr(node, name))]
         return _NONE.union(*(self._rows(plan, outer) for plan in plans))
 
     def _barriers_above(self, subquery: Node) -> set[int]:
-        """Find the barriers that a subquery belongs to from the columns that it produces.
+        """Return the barriers below which a subquery occurs, judging by the columns that it produces.
 
-        Only EXISTS can produce none.
+        Only an EXISTS subquery can produce no columns.
         """
         made = {column for node in nodes.all_below(subquery) for column in node.columns} & self._bound_columns
         if not made:

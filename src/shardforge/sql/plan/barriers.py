@@ -1,7 +1,8 @@
 """Planning under security barriers: decides which sort orders may be pushed below one, and marks nodes that clear it.
 
-`rules.pushdown` and `paths.barrier_keys` keep unsafe conditions above the barrier. `barrier_check` verifies the
-finished plan.
+A barrier (`tree.AllowedRows`) is a row security policy or a `security_barrier` view. A node *clears* it if all its rows
+have passed the barrier's conditions. `rules.pushdown` and `paths.barrier_keys` keep unsafe conditions above the
+barrier. `barrier_check` verifies the finished plan.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
 
 GUARDING_RULES: Final = frozenset(("inline_with", "push_conditions", "lift_projections", "limit_before_subqueries"))
-"""Rules that keep a view's outputs from being computed for rows that it filters out. Its reader cannot disable them."""
+"""Rules that keep a view's outputs from being computed for hidden rows. With a barrier, they cannot be disabled."""
 
 
 _SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {

@@ -1,6 +1,11 @@
 """Builds the physical plan from the rewritten tree.
 
-Each relation is planned for the sort order and the number of rows that its parent needs (`costs.Requirements`).
+`Builder.build` recurses from the top. Each relation is planned for the sort order and the number of rows that its
+parent needs (`costs.Requirements`), so a parent can request several plans of one input and compare them. Scans, joins,
+sorts, groups and windows are delegated to their own modules.
+
+A *barrier* is a row security policy or a `security_barrier` view. A *rival* is an alternative plan that execution may
+switch to.
 """
 
 from __future__ import annotations
@@ -130,7 +135,7 @@ class Builder:
                 conditions = walk.conjuncts(condition)
                 more = Requirements(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
                 if isinstance(inner, tree.Aggregate) and not want.order:
-                    more = ALL  # a search for duplicates usually finds none, and hashing reads all groups faster
+                    more = ALL  # a HAVING that looks for duplicates rarely stops early, so hashing is faster
                 if isinstance(inner, tree.Window):
                     return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
                 if isinstance(inner, tree.AllowedRows) and (sought := self._by_keys(inner, conditions, want)):
@@ -175,7 +180,10 @@ class Builder:
         return cleared(plan, barrier.number)
 
     def _by_keys(self, barrier: tree.AllowedRows, conditions: list[tree.Expression], want: Requirements) -> Node | None:
-        """Plan a barrier so that calls and subqueries from above it narrow a scan below it. Returns None if unsafe."""
+        """Plan a barrier so that comparisons from above it, such as `id = f()`, become index keys of a scan below it.
+
+        Returns None if that could reveal hidden rows, or if the plan would not use those comparisons.
+        """
         down = comparisons_for(barrier, conditions)
         while down := (keys := BarrierKeys(down, barrier)).comparisons:
             share = self.estimates.share([part for part in conditions if part not in down])

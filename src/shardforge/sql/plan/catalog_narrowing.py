@@ -46,12 +46,12 @@ def _of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
 
 
 def _of_domain(_snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    """A constraint of a relation has the domain oid 0, so any other oid excludes all relations."""
+    """Match no relation for a nonzero domain oid, because a relation's constraints have the domain oid 0."""
     return () if oid else None
 
 
 def _with_rows_of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    if not oid:  # indexes and sequences have none
+    if not oid:  # indexes and sequences have no row type
         return None
     found = snapshot.row_type(oid) if oid >= FIRST_USER_OID else None
     return () if found is None else (found.id,)
@@ -201,9 +201,9 @@ def searched_schemas(snapshot: CatalogSnapshot, search_path: Sequence[str]) -> s
 def relations_with(
     snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any], schemas: Collection[int] | None
 ) -> set[int] | None:
-    """Find the relations that can match any of the values, or None if any can.
+    """Return the relations that can match any of the values, or None if they cannot be narrowed.
 
-    Those outside `schemas` may be omitted.
+    Relations outside `schemas` may be omitted.
     """
     found: set[int] = set()
     for value in values:

@@ -1,4 +1,8 @@
-"""Binds what a write to a table has to enforce: its constraints, and the foreign keys from and to it."""
+"""Binds what a write to a table has to enforce: its constraints, and the foreign keys from and to it.
+
+The result is a `TableChange` for the statement's target. It links to those of the target's partitions, and of the
+tables that foreign key actions can modify.
+"""
 
 from __future__ import annotations
 

@@ -98,7 +98,10 @@ def is_inequality(proc: int) -> bool:
 
 
 def is_discreet(condition: Any) -> bool:
-    """Whether a condition only compares columns, with each other or with values that are the same for all rows."""
+    """Whether a condition is *discreet*: it applies no operation to a column other than a comparison.
+
+    Columns may be compared with each other, or with values that are the same for all rows. Those values can still fail.
+    """
     if isinstance(condition, tree.ColumnRef | LazyColumn) or not walk.has(condition, tree.ColumnRef, tree.Placeholder):
         return not walk.is_volatile(condition)
     match condition:
@@ -217,9 +220,9 @@ def same_key(left: int, right: int) -> bool:
 
 
 def with_same_hash(comparison: Comparison) -> Comparison | None:
-    """Rewrite a comparison so that SQL equality matches Python equality of the sort keys.
+    """Rewrite a comparison so that SQL equality matches Python equality of the sort keys, as hashing requires.
 
-    Returns None if impossible.
+    Returns None if the types do not allow that.
     """
     strategy, left, right = comparison
     if are_mixed(left.type, right.type):

@@ -147,9 +147,7 @@ def constant_of(expression: Expression) -> tree.Const | None:
 
 
 def fails_when_planned(expressions: tuple[Expression, ...]) -> bool:
-    """Whether a constant subexpression raises an error, so that a statement that contains it may fail before
-    it runs.
-    """
+    """Whether a constant subexpression raises an error, which may fail a statement before it runs."""
     try:
         _Planning(expressions).look()
     except DatabaseError:
@@ -328,7 +326,7 @@ class _Planning:
         return self._other(expression)
 
     def _column(self, column: ColumnId) -> Any:
-        """Classify a column.
+        """Return _VARIES for a table column, and _UNSURE for any other column.
 
         PostgreSQL may pull a subquery up, which makes its constants visible to the outer query.
         """

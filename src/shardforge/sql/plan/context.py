@@ -34,7 +34,7 @@ PATHS: Final = {
     "group_by_keys": "a table's other columns are not compared if GROUP BY includes its primary key",
     "streamed_windows": "a window reads its rows in the order of an index, and only as far as they are needed",
 }
-"""The planning strategies that a session can disable, in addition to the rewrite rules."""
+"""The planning strategies that a session can disable, in addition to the rewrite rules, with what each one does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,4 +54,7 @@ class PlanContext:
     acting: Mapping[int, list[Any]]
     """The side effects of each WITH query that has any, by name."""
     sought: dict[tuple[int, ...], tuple[object, Relation]]
-    """Join inputs with join conditions pushed in, cached by the identities of both. Each entry keeps them alive."""
+    """Join inputs with join conditions pushed in, cached by the id() of the input and of each condition.
+
+    Each entry keeps those objects alive, so that their ids cannot be reused.
+    """

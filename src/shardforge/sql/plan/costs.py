@@ -43,8 +43,8 @@ _CALLS: Final = (tree.Call, tree.ScalarArrayOp)
 class Requirements(NamedTuple):
     """A parent's requirements for a plan: a sort order, and the number of rows that it will probably read.
 
-    `Node.order` reports how many leading keys of the order the plan provides. A plan that provides none is optimized
-    for returning all rows, because a sort will read them all.
+    `Node.order` reports how many leading keys of the order the plan provides. A plan that provides no part of the order
+    is optimized for returning all rows, because a sort will read them all.
     """
 
     order: tuple[tree.SortKey, ...] = ()

@@ -39,9 +39,7 @@ def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
 
 
 def dependent_columns(relation: Relation) -> set[ColumnId]:
-    """Return the non-key columns that a relation passes through from a table whose whole primary key it also
-    outputs.
-    """
+    """Return the output columns that depend on a table's primary key, if that whole key is output too."""
     found: set[ColumnId] = set()
     for table, attnums in _tables(relation):
         primary = _primary_key(table)
@@ -71,7 +69,10 @@ def _is_keyed(relation: Relation, given: set[ColumnId]) -> bool:
 
 
 def _primary_key(table: Table) -> set[int]:
-    """Return the primary key's columns, unless the key is deferrable or has older keys, which may hide duplicates."""
+    """Return the primary key's columns, or an empty set if they may not be unique.
+
+    Duplicates are possible if the key is deferrable, or if its index has keys in an older format.
+    """
     keys = (index for index in table.indexes if index.is_primary_key and index.unique and index.state == "public")
     return {part.column_id for index in keys if not index.has_older_keys for part in index.columns}
 

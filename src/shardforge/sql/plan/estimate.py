@@ -84,7 +84,7 @@ class Estimates:
     def finish(self) -> None:
         """End planning. Keep the statistics that EXPLAIN needs, and release the catalog, which may be large."""
         assert self._catalog is not None, "a plan is finished once"
-        known = self._catalog.statistics  # reading through the catalog would make the plan depend on them
+        known = self._catalog.statistics  # bypass the catalog, which would record the statistics as a dependency
         self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
         self._catalog, self._copied = None, {}
 
@@ -199,9 +199,7 @@ class Estimates:
         shares: list[float] = []
         bounds: dict[ColumnId, dict[bool, float | None]] = {}
         equal: dict[ColumnId, float] = {}
-        """Several equalities on one column count once, because the second drops either no further rows or all
-        of them.
-        """
+        """Equalities on one column count only once, because a second one drops either no further rows or all rows."""
         comparisons = [self._about_column(condition) for condition in conditions]
         fixed = {c for one in comparisons if one and not walk.references(one.right) for c in walk.references(one.left)}
         for condition, comparison in zip(conditions, comparisons, strict=True):

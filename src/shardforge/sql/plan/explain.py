@@ -246,7 +246,7 @@ def _without_hidden_rows(root: nodes.Node, annotation: Annotation) -> Annotation
     """Wrap `annotation` so that it omits the counts that depend on rows hidden by a security barrier."""
     hidden: set[int] = set()
     allowed: dict[int, nodes.Node] = {}
-    """The first line of each barrier's plan shows the counts of the node whose rows have passed the barrier."""
+    """For the first node shown of each barrier's plan, the node whose counts it shows: those after the barrier."""
     for node in nodes.all_below(root):
         if id(node) in hidden or isinstance(node, nodes.Project):
             continue

@@ -52,7 +52,8 @@ def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
     clause = insert.statement.conflict
     if clause is None or clause.assignments is None:
         return insert
-    # PostgreSQL skips a hidden row that fails the condition. Only a leakproof condition may be evaluated on that row.
+    # PostgreSQL skips a policy-hidden row that fails the DO UPDATE condition. Only a leakproof condition may be
+    # evaluated on that row, so any other comes after the policy check.
     first, later = ((), clause.visible) if is_leakproof(clause.where) else (clause.visible, ())
     return replace(
         insert,

@@ -66,9 +66,9 @@ def through(want: Requirements, values: Mapping[ColumnId, tree.Expression]) -> t
 
 
 def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collection[ColumnId] = ()) -> nodes.Aggregate:
-    """Build an Aggregate.
+    """Build an Aggregate node. The `dependent` keys are copied from a group's first row, and not compared.
 
-    With grouping sets only trailing keys may be `dependent`, so the others keep their offsets.
+    With grouping sets only trailing keys may be `dependent`, so that the others keep their offsets.
     """
     compared = {column: value for column, value in aggregate.keys if column not in dependent}
     carried = {column: value for column, value in aggregate.keys if column in dependent}

@@ -1,4 +1,7 @@
-"""Defines lazily evaluated subquery values, and finds the parts of an expression that short-circuiting may skip."""
+"""Defines lazily evaluated subquery values, and finds the parts of an expression that short-circuiting may skip.
+
+A *guard* of a subexpression is a condition that must hold for it to be evaluated, such as the WHEN of its CASE arm.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +33,14 @@ class LazyColumn:
     type: int
     typmod: int = -1
     calls: tuple[tree.Call, ...] = ()
-    """The volatile functions that it calls or can observe, without their arguments.
+    """The volatile functions that the subquery calls or can observe, without their arguments.
 
-    They make the expression volatile.
+    Listing them here makes the enclosing expression count as volatile.
     """
     repeatable: bool = True
-    """Whether running it is unobservable, except through its errors and the time that it takes."""
+    """Whether running the subquery is unobservable, except through its errors and the time that it takes."""
     shared: bool = False
-    """Whether it occurs in several expressions of a row. It still runs only once per row."""
+    """Whether the subquery occurs in several expressions of a row. It still runs only once per row."""
 
 
 def is_delicate(value: Any) -> bool:

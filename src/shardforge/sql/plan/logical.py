@@ -23,7 +23,8 @@ class Apply(CachesNodes):
     """Adds a column to the input's rows that holds a subquery's value for each row.
 
     If `lazy` is set, the column holds only the values that the subquery needs from the row, and a `LazyColumn` runs the
-    subquery. A row that fails `reached` never evaluates it, so nothing is prefetched for that row.
+    subquery. `reached` is a condition that must hold for a row to evaluate the subquery, so nothing is prefetched for
+    other rows.
     """
 
     input: Relation
@@ -197,9 +198,9 @@ def is_repeatable(value: Any) -> bool:
 
 
 def may_be_narrowed(relation: Relation) -> bool:
-    """Whether a relation may be re-evaluated, restricted to the matching rows, for each row of another.
+    """Whether a relation may be rerun for each row of a join's other side, restricted to the matching rows.
 
-    It may call set-returning functions, but not one in FROM that would return the same rows on every evaluation.
+    It may call set-returning functions, except a function in FROM that would return the same rows on every run.
     """
     scans = (node.functions for node in walk.nodes(relation) if isinstance(node, tree.FunctionScan))
     return is_pure(relation) and all(walk.references(calls) or not walk.is_volatile(calls) for calls in scans)

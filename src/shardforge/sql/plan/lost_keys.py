@@ -13,9 +13,9 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def may_lose_keys(change: tree.Insert | tree.Update | tree.Delete, catalog: CatalogSnapshot, kept: Kept | None) -> bool:
-    """Whether foreign keys that reference the target may have to act.
+    """Whether a statement can delete or change a key of its target that foreign keys reference.
 
-    `kept` lists its partitions, or is None for all.
+    `kept` lists the target's partitions that the plan includes, or is None for all.
     """
     if isinstance(change, tree.Insert):
         return change.conflict is not None and change.conflict.assignments is not None
@@ -27,7 +27,10 @@ def may_lose_keys(change: tree.Insert | tree.Update | tree.Delete, catalog: Cata
 
 
 def _may_change_keys(table: Table, assigned: set[str], catalog: CatalogSnapshot, kept: Kept | None) -> bool:
-    """Any column of a unique index may be referenced. Moving a row to another partition removes all its keys."""
+    """Whether an UPDATE of the `assigned` columns can change a referenced key of a table or of its partitions.
+
+    Any column of a unique index may be referenced. Moving a row to another partition removes all its keys.
+    """
     if any(trigger.row and trigger.timing == "b" for trigger in table.triggers):
         return True
     changed = {column.id for column in table.columns if column.name in assigned or column.generated}

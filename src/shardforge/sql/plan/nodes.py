@@ -64,7 +64,7 @@ class Rival(NamedTuple):
     access: Access
     plan: Node
     pace: float
-    """It takes over if it has at most this many entries per row that the scan has read."""
+    """The rival takes over if it has at most this many entries per row that the scan has read."""
 
 
 @plan_node
@@ -229,7 +229,7 @@ class Parameter(Node):
 
 @plan_node
 class Branch(Node):
-    """Chooses between two equivalent plans by a guard that does not depend on their rows."""
+    """Runs `then` if `guard`, a row-independent condition, is true, and the equivalent plan `otherwise` if not."""
 
     guard: Expression
     then: Node
@@ -251,7 +251,7 @@ class Choice(Node):
 
 @plan_node
 class Lead(Node):
-    """Runs the join plan whose entry count is the smallest fraction of its `most`, or the first if all exceed it."""
+    """Runs the join plan whose first input is smallest relative to its `Count.most`, or plan 0 if all exceed it."""
 
     plans: tuple[Node, ...]
     counts: tuple[Count, ...]
@@ -509,7 +509,7 @@ class Insert(Node):
     met: RowTests | None = None
     """Checks on the conflicting row: `visible` runs before the DO UPDATE condition, and `met` after it."""
     updated: RowTests | None = None
-    """Checks on the updated version of that row."""
+    """Checks on the updated version of the conflicting row."""
 
 
 @plan_node

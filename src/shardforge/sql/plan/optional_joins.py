@@ -22,7 +22,7 @@ _VARIANTS_MAX: Final = 3
 
 
 def variants_of(query: Relation) -> list[tuple[Expression, Relation]]:
-    """Return guards on the parameters, each with the query as simplified under it. `query` is already rewritten."""
+    """Return (condition on the parameters, `query` as simplified under it) pairs. `query` is already rewritten."""
     filters = [node for node in walk.nodes(query) if type(node) is tree.Filter and padded_columns(node.input)]
     if not filters or not is_repeatable(query) or walk.has(query, tree.With):
         return []
@@ -40,7 +40,7 @@ def _variants(query: Relation, above: tree.Filter) -> Iterator[tuple[Expression,
 
 
 def _cannot_fail(guard: Expression) -> bool:
-    """The guard must not fail, because it is evaluated up front even if no row would have reached its condition."""
+    """Whether a guard cannot fail. That is required because it runs first, even if no row would have reached it."""
     return all(map(is_infallible, walk.nodes(guard)))
 
 

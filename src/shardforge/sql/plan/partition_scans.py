@@ -1,7 +1,8 @@
 """Finds the scans of partitioned tables in a statement, and expands them into the partitions that a plan reads.
 
 The binder leaves a partitioned table as a single unexpanded scan (`Scan.spread`), so that the cost of binding does not
-depend on the number of partitions.
+depend on the number of partitions. `numbered` gives each such scan a number, and `readings_in` collects its conditions
+after pushdown. Once partitions have been chosen from those conditions, `with_partitions_read` expands the scans.
 """
 
 from __future__ import annotations

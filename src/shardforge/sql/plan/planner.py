@@ -68,8 +68,8 @@ def plan(
     - `replica`: whether the session's replication role is "replica".
     - `off`: a comma-separated list of the rules and paths to disable, or "all".
     - `changed`: the partitions that the statement needs of each target table, unless it needs all of them.
-    - `readings`: receives the scans of partitioned tables that are still unexpanded (`spread`). Only the plan of an
-      outline, from which partitions are chosen, may have such scans.
+    - `readings`: receives the scans of partitioned tables that are not yet expanded into partitions. A plan with such
+      scans is only an *outline*: it is used to choose the partitions, and never runs.
     """
     bound, failure, given = with_constants(bound)
     has_barrier, unused = hides_rows(bound), switched_off(off)

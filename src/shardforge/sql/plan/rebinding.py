@@ -198,7 +198,7 @@ class Rebinder:
         return self._walk(value)
 
     def _type(self, oid: int) -> int:
-        """Only enum types are replaced. Their values are plain numbers, so constants and codecs remain valid."""
+        """Return the slot for a type oid. Only enums are replaced: their values are numbers, so codecs stay valid."""
         return self._oid(oid) if oid in ENUM_OIDS else self._walk(oid)
 
     def _oid(self, oid: int) -> int:

@@ -1,4 +1,8 @@
-"""Plans ORDER BY and LIMIT, either as a *walk*, which reads an index in the requested order, or as a sort."""
+"""Plans ORDER BY and LIMIT, either as a *walk*, which reads an index in the requested order, or as a sort.
+
+Under a LIMIT, a walk is fast unless joins or filters drop most of its rows. If the estimates cannot rule that out, the
+plan keeps both as *rivals* in a `nodes.Choice`, which alternates between them at run time.
+"""
 
 from __future__ import annotations
 
@@ -144,7 +148,7 @@ def _better(
 
 
 def _sure_cost(node: Node) -> float:
-    """Return the minimum cost of a sorting plan for any parameters. A `Choice` turn below that would be wasted."""
+    """Return the minimum cost of a sorting plan for any parameters. A smaller `Choice` budget would be wasted."""
     match node:
         case nodes.TableScan(access=access):
             is_fixed = not (access.low or access.high or access.region or access.gathers or access.shard)

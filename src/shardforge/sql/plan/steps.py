@@ -74,7 +74,10 @@ def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns:
 
 
 def rows_to_read(estimates: Estimates, node: Node, want: Requirements) -> float:
-    """Estimate how many rows the parent reads. If the plan provides only part of the order, that includes last ties."""
+    """Estimate how many rows the parent reads.
+
+    If the plan provides only part of the order, the parent must also read the rows that tie with the last wanted one.
+    """
     if node.order >= len(want.order):
         return want.rows
     if not node.order:

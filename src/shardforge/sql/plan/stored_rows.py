@@ -1,8 +1,8 @@
 """Late materialization: rewrites a finished query plan so that columns stay encoded until they are needed.
 
-A scan then outputs the stored row as one column, in addition to the values that conditions, joins and sorts need. The
-other columns are decoded after a top-N sort, or not at all if the result rows are packed (`storage.rows.packing`).
-EXPLAIN shows the plan as it was before this pass.
+A scan then outputs (*carries*) the stored row as one column, in addition to the values that conditions, joins and sorts
+need. The other columns are decoded after a top-N sort, or not at all if the result rows are *packed*, which leaves them
+in their stored encoding (`storage.rows.packing`). EXPLAIN shows the plan as it was before this pass.
 
 Invariant: a node that this pass does not recognize receives the same decoded columns in the same order as before.
 """
@@ -244,7 +244,7 @@ class _Rewriter:
         return row
 
     def _alike(self, plan: Node, model: Node, needed: set[ColumnId], *, kept: bool) -> Node | None:
-        """Rewrite a rival plan to output the same columns as `model`. Returns None if it cannot carry the same rows."""
+        """Rewrite an alternative plan to output the same columns as `model`. Returns None if it cannot."""
         found, fields = self.carrying(plan, needed, kept=kept)
         return _decoded(found, fields, model.columns) if set(model.columns) <= {*found.columns, *fields} else None
 

@@ -28,7 +28,7 @@ class Referenced:
 
 @dataclass(frozen=True, slots=True)
 class ReferencedParts:
-    """Maps a foreign key to a partition of the referenced table. `places` are the partition key's positions in it.
+    """Maps foreign key values to a referenced partition. `places` are the partition key's positions in those values.
 
     The plan lists none of the partitions. Each check looks up the one that it needs in the catalog (`ReferencedKeys`).
     """
@@ -88,7 +88,11 @@ class TableChange:
     index_predicates: dict[int, Expression]
     references: tuple[Referenced, ...]
     referencing: list[Referencing] = field(compare=False, repr=False)
-    """Filled in once all tables of a cycle are bound, if referenced keys can change. Comparisons and walks skip it."""
+    """The foreign keys that reference this table, if the statement can change referenced keys.
+
+    References can be cyclic, so the list is filled in after all tables are bound, and comparisons and tree walks skip
+    it.
+    """
     defaults: dict[int, Expression]
     domains: tuple[tuple[int, Expression], ...]
     """(attnum, its value wrapped in the domain's checks) for each column of a domain type."""
@@ -104,16 +108,15 @@ class TableChange:
     trigger_conditions: Effects = 0
     """The effects of the WHEN clauses of its row triggers."""
     null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
-    """By column name, the parts of a new value where `domains` accept NULL. Applied to partitions when they
-    are used.
+    """By column name, the parts of a new value at which the checks in `domains` accept NULL.
+
+    These paths are also applied to each partition when it is first used.
     """
     conflict_null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
-    """Additional such parts, for the rows that ON CONFLICT updates."""
+    """Like `null_paths`: further parts that accept NULL, for the rows that ON CONFLICT updates."""
 
     def passing_nulls(self, paths: Mapping[str, NullPaths], on_conflict: Mapping[str, NullPaths]) -> TableChange:
-        """Return a copy whose domain checks accept NULLs at `paths`, where new values already have their
-        domain type.
-        """
+        """Return a copy whose domain checks accept NULLs at `paths`, where new values already have the domain type."""
         if not paths and not on_conflict:
             return self
         by_attnum = {

@@ -65,8 +65,7 @@ def _may_see(item: Input, changes: Effects) -> bool:
 def _has_one_row(context: PlanContext, item: Input) -> bool:
     """Whether PostgreSQL probably estimates one row for an input. For a transition table it knows the exact count.
 
-    This does not use our own estimates, because a new sample of the table could then change whether a side effect
-    occurs.
+    Table statistics are not used, because a new sample of the table could then change whether a side effect occurs.
     """
     return not walk.has(item.relation, tree.Scan) or is_single(context.build(item.relation, ALL))
 

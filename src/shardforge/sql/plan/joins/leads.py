@@ -1,7 +1,8 @@
-"""Builds rival join plans, to which execution switches if an input turns out to have few rows. See `nodes.Lead`.
+"""Builds *rival* join plans, to which execution switches if an input turns out to have few rows. See `nodes.Lead`.
 
 A shared plan cannot know whether `created > $1` matches five rows or all of them. It assumes a tenth, and at that
-selectivity a full scan of the other tables is cheapest.
+selectivity a full scan of the other tables is cheapest. So the join is planned again, starting from each such input and
+assuming that it has FEW rows. At run time, the input's index entries are counted to choose among the plans.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     others.sort(key=lambda one: one.node.cost)
     if cost >= COST_MIN:
         return _with_counts(best, own, cost, others)
-    if others and not own:  # counting would cost more than the LIMIT, which saves nothing if few rows match
+    if others and not own:  # a LIMIT saves nothing if few rows match, but counting would cost too much
         plan = others[0].join(others[0].node)
         if plan is not None and _measures(plan) and cost_of_first(plan, rows) < COST_MIN:
             return plan

@@ -108,7 +108,7 @@ class Step:
         if passing < 1:
             right = replace(right, startup=right.startup * passing, cost=right.cost * passing)
         if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
-            return  # no index helps, so a LIMIT that fills late would cause a full scan per left row
+            return  # no index helps, so if matches are rare, each left row would cost a full scan
         joined = self._lateral(left, right, sought, [], want.order)
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
 
@@ -145,8 +145,8 @@ class Step:
         if pairs and not steps.is_single(left):
             right = self._whole_as(scan.columns)
             building = right.cost + right.rows * costs.KEEP
-            # Spend half the hash table's cost on lookups first. The total is then at most three times the better
-            # method.
+            # Spend half the hash table's cost on lookups first. The join then costs at most three times as much as the
+            # better method would.
             after = max(round(building / each / 2), _LOOKUPS_MIN)
             pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)

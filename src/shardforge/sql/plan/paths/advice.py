@@ -19,7 +19,7 @@ from shardforge.sql.plan.costs import Requirements
 from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 
 _ROWS_MIN: Final = 2000.0
-"""A scan of fewer rows takes about a millisecond."""
+"""No index is suggested for a scan of fewer rows, which takes only about a millisecond."""
 _GAIN_MIN: Final = 20.0
 _FUNCTIONS: Final = {"lower": "lower", "upper": "upper", "btrim1": "btrim", "md5_text": "md5"}
 _OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>"}

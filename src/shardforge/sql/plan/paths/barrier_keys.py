@@ -3,8 +3,11 @@
 Such a value reads no row. If it were evaluated per row, however, its errors and side effects would reveal that a hidden
 row had passed the preceding comparisons.
 
-Invariant: below the barrier, the value occurs only in the key or guard of a scan that starts regardless of the hidden
-rows.
+The planner pushes these comparisons below the barrier and builds a plan. `without_filters` then removes them from
+per-row filters, and `run_by_rows` finds those that still depend on hidden rows. The planner retries without them.
+
+Invariant: below the barrier, the value occurs only in the key or the precondition (*guard*) of a scan that starts
+regardless of the hidden rows.
 """
 
 from __future__ import annotations
@@ -79,9 +82,10 @@ class BarrierKeys:
         return walk.transformed(plan, change)
 
     def _scan(self, scan: nodes.TableScan, condition: Expression | None) -> Node:
-        """Replace a scan's filter.
+        """Replace a scan's filter with `condition`.
 
-        Unless its keys already exclude a partition cheaply, add a guard that skips the scan.
+        If the removed comparisons pruned this partition, and are not among the scan's keys, they become a guard that
+        skips the whole scan.
         """
         if self.used_in(scan.access):
             return replace(scan, condition=condition, access=replace(scan.access, once=True))
@@ -141,6 +145,9 @@ def _may_fix_column(condition: Expression) -> bool:
 
 
 def _compares_one_table(barrier: tree.AllowedRows) -> bool:
-    """Whether the pushed conditions reach only one side of each join, so that no inferred one filters the other."""
+    """Whether the pushed conditions reach only one side of each join.
+
+    Otherwise a condition that is inferred from them could filter the other side.
+    """
     joins = (node for node in walk.nodes(barrier.input) if isinstance(node, tree.Join))
     return not any(barrier.compared & defined(join.left) and barrier.compared & defined(join.right) for join in joins)

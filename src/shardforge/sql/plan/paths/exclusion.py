@@ -38,7 +38,7 @@ _BELOW_ALL: Final = b""
 
 
 class _Same:
-    """Passes the catalog and table to a cached function. Only the table's `letters` count in the cache key."""
+    """Passes the catalog and table to a cached function. Only the table's letter classification is in the cache key."""
 
     def __init__(self, catalog: CatalogSnapshot, table: Table) -> None:
         self.catalog = catalog

@@ -1,5 +1,7 @@
 """Decides whether a query's conditions imply a partial index's predicate, and whether an optional filter is active.
 
+An *optional filter* is a condition that a parameter can switch off, such as `$1 IS NULL OR a = $1`.
+
 The answer is itself a condition, called a *guard*. With constants, it is resolved during planning. With parameters, it
 is evaluated on each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
 """
@@ -165,7 +167,11 @@ def _compared(proc: int, left: Expression, right: Expression) -> Any:
 
 
 def as_optional(condition: Expression, own: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
-    """Split `$1 IS NULL OR a = $1` into a guard (no arm without an `own` column is true) and the guarded conditions."""
+    """Split an optional filter such as `$1 IS NULL OR a = $1` into a guard and the conditions that apply under it.
+
+    The guard is true if all arms that use no column in `own` are false or NULL. It is FALSE if the condition is not an
+    optional filter.
+    """
     arms = arms_of(condition)
     known = (arm for arm in arms if len(arms) > 1 and own.isdisjoint(walk.references(arm)))
     fixed = [arm for arm in known if not walk.is_volatile(arm) and may_run_early(arm)]

@@ -28,7 +28,7 @@ _OF_ANOTHER_TABLE = -1_000_000
 
 
 class _Table:
-    """Wraps a table in a cache key, comparing only its `letters`. The key lists the columns separately."""
+    """Wraps a table in a cache key, comparing only its letter classification. The key lists the columns separately."""
 
     __slots__ = ("table",)
 
@@ -131,7 +131,7 @@ def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set
 
 
 def _is_no_range(condition: Expression) -> bool:
-    """Exclude bounds such as `n > 100`. Queries rarely repeat them, and each value would get its own plan."""
+    """Whether a condition is not a bound like `n > 100`. Keeping bounds literal would cost a plan for each value."""
     return not isinstance(condition, tree.Call) or strategy_of(condition.proc) in (None, EQUAL)
 
 
@@ -141,7 +141,7 @@ def _assumed(given: Any, wanted: Any) -> set[int] | None:
         return {given.index}
     if isinstance(given, tree.ArrayExpr) and isinstance(wanted, tree.ArrayExpr):
         missing = len(given.elements) - len(wanted.elements)
-        if 0 < missing < len(wanted.elements):  # a template pads a list by repeating its last value
+        if 0 < missing < len(wanted.elements):  # the plan cache pads a list by repeating its last value
             return _assumed(given.elements, wanted.elements + wanted.elements[-1:] * missing)
     if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
         pairs = list(zip(given, wanted, strict=True))

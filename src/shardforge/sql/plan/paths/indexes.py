@@ -1,7 +1,9 @@
 """Builds the access path for each index, and index unions for OR conditions.
 
-A path has equalities on the index's leading columns, then a range or a region on the next one. The entries of a
-non-unique index end with the primary key, so the range may also be on a primary key column.
+Conditions are first turned into *terms*, which each constrain one key column (`terms.py`). A path has equalities on the
+index's leading columns, then a range on the next column, or a *region* from an operator such as `&&`. The entries of a
+non-unique index end with the primary key, so the range may also be on a primary key column. A path that is valid only
+for some parameter values, as through a partial index, has a *guard* that tests for them.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ _FEW_TEXTS: Final = 100
 """Tables with fewer rows than these are scanned in full. A text distance costs far more than a point distance."""
 _OF_TRIGRAMS: Final = (*TRIGRAM_CLASSES, FORMER_TRIGRAMS)
 _OF_TEXTS: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
-"""The distance operators of pg_trgm, with the operands in which they search for the other operand's trigrams."""
+"""The distance operators of pg_trgm, each with the operand positions that a trigram index can serve."""
 
 
 @cache

@@ -63,7 +63,7 @@ def key_terms(
 
 
 def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnapshot) -> list[Expression] | None:
-    """Return a scan's conditions with run-time pruning tests added, or None if the partition is pruned already."""
+    """Return a scan's conditions with run-time pruning tests added, or None if constants exclude the partition."""
     if not scan.part:
         return conditions
     known = column_terms(scan, conditions)

@@ -48,7 +48,7 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
 
 
 def _is_valid(regex: str) -> bool:
-    """An invalid regex must not narrow the scan, so that the first row still raises its error."""
+    """Whether a regex compiles. An invalid one must not narrow the scan, so that the first row raises its error."""
     try:
         compile_regex(regex)
     except QueryError:

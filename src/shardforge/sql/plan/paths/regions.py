@@ -1,6 +1,7 @@
 """Finds conditions that select a region of an index (`catalog.regions`): `net >> $1`, `during && $1`, `ctid = $1`.
 
-The other operand may also be an array of alternatives, as in `address <<= ANY ($1)`.
+A *region* is the part of an index whose values can have a given relation, such as "overlaps", to the other operand.
+That operand may also be an array of alternatives, as in `address <<= ANY ($1)`.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def ctid_regions(places: KeyColumns, conditions: Sequence[Expression], estimates
     if ctid is None:
         return
     number = ctid_column(scan.table)
-    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # the number lacks the tenant key
+    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # a ctid lacks the shard key
         return
     for own, region in _regions(places, conditions):
         if isinstance(own, tree.ColumnRef) and own.column == ctid:

@@ -1,8 +1,10 @@
 """Plans the scan of one table: the cheapest path, and the alternatives that execution may switch to.
 
 Estimates are averages over parameter values, but one tenant may have a thousand times as many rows as another. The plan
-therefore includes *rivals*: paths that other conditions narrow (see `nodes.Race`). A path that is valid only for some
-parameter values becomes one side of a `nodes.Branch`.
+therefore includes *rivals*: paths that other conditions narrow (see `nodes.Race`).
+
+Some paths are valid only if a condition on the parameters (a *guard*) is true. Examples are a partial index, and an
+*optional filter* such as `$1 IS NULL OR a = $1`. Such a path becomes one side of a `nodes.Branch`.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ def _asked_by(node: Node) -> set[int]:
 
 
 def may_give_order(context: PlanContext, relation: Relation, want: Requirements) -> bool:
-    """Return False for a table if no path provides any of the order, so that planning for it would be wasted."""
+    """Whether a relation may provide part of the requested order. False only for a table with no suitable path."""
     scan, conditions = relation, []
     if isinstance(relation, tree.Filter):
         scan, conditions = relation.input, walk.conjuncts(relation.condition)

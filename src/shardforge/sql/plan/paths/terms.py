@@ -172,7 +172,9 @@ class KeyColumns:
         return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
 
     def _same_column(self, expression: Expression) -> KeyColumn | None:
-        """Return the column that an expression is, unless a cast changes its keys, as that from citext to text does."""
+        """Return the column that an expression references, or None if a cast changes its keys, as citext to
+        text does.
+        """
         plain = without_relabel(expression)
         own = self._columns.get(plain.column) if isinstance(plain, tree.ColumnRef) else None
         return own if own is not None and (plain is expression or same_key(own.type, expression.type)) else None
@@ -207,7 +209,7 @@ def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term
 def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: int, order: str) -> list[Term]:
     """Like `column_terms`, for one column's sort keys in a recorded nondeterministic collation.
 
-    Values are sort keys.
+    The values of the returned terms are sort keys too.
     """
     sort_keys, digest = without_digest(order)
     places = KeyColumns(scan)

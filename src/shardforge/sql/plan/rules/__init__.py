@@ -47,7 +47,7 @@ class Rule(NamedTuple):
     reason: str
     apply: Callable[[Relation, Scope], Relation]
     needed: bool = False
-    """Whether the executor depends on it, or it decides which expressions are evaluated at all."""
+    """Whether the rule always runs, because the executor relies on it or it decides which expressions are evaluated."""
 
 
 _SIMPLIFY: Final = Rule(

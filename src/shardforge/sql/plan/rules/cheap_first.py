@@ -41,7 +41,7 @@ def cheap_conditions_first(relation: Relation, catalog: CatalogSnapshot) -> Rela
         return relation
     conditions.sort(key=lambda condition: evaluation_cost(condition, catalog))
     if any(map(compares_rows, conditions)) and not walk.is_volatile(conditions):
-        conditions.sort(key=compares_rows)  # last, so that only duplicates need an order
+        conditions.sort(key=compares_rows)  # ctid comparisons can fail, so run them last, on duplicates only
     return replace(relation, condition=walk.conjunction(conditions))
 
 

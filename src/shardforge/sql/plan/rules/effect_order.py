@@ -134,9 +134,9 @@ class _Turns:
         return result
 
     def _is_guard(self, condition: Expression, inner: Relation, own: set[ColumnId]) -> bool:
-        """Whether a condition may precede the calls in a view or join below it.
+        """Whether a condition may be evaluated before the side-effecting calls in a view or join below it.
 
-        Plain conditions are pushed there anyway.
+        Conditions without subqueries or side effects give False, because the pushdown rule moves them anyway.
         """
         if acts_on(condition, inner):  # below a join, it would act on other rows
             return not walk.has(inner, tree.Join)
@@ -157,7 +157,10 @@ class _Turns:
 
 
 def _is_planned_apart(relation: Relation) -> bool:
-    """Whether it is a set operation or has a volatile select list, perhaps under views that PostgreSQL flattens."""
+    """Whether PostgreSQL plans a relation as a separate subquery.
+
+    That holds for a set operation or a volatile select list, even under views that PostgreSQL flattens.
+    """
     while isinstance(relation, tree.Filter | tree.Project):
         if isinstance(relation, tree.Project) and not is_declared_pure(relation.outputs):
             return True

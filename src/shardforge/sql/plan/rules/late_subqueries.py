@@ -2,9 +2,9 @@
 
     SELECT id, (SELECT ... WHERE x = a.id) AS s FROM a ORDER BY y LIMIT 20
 
-The sort does not need `s`, so it moves above the LIMIT together with the subquery's `Apply`. An impure expression stays
-below, because its side effects must also occur for the rows that OFFSET skips. `plan.postponing` moves it after the
-sort.
+The sort does not need `s`, so `s` moves above the LIMIT together with the `Apply` node that runs its subquery. An
+impure expression stays below the LIMIT, because its side effects must also occur for the rows that OFFSET skips.
+`plan.postponing` moves such an expression after the sort.
 
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
@@ -34,7 +34,7 @@ class _Late:
     """The postponed part of a select list."""
 
     applies: tuple[Apply, ...]
-    """From the lowest to the highest."""
+    """The subqueries that move, from the lowest to the highest."""
     outputs: tuple[tuple[ColumnId, Expression], ...]
 
 

@@ -1,9 +1,10 @@
-"""Moves the outputs of a view or a FROM subquery to where they are used, so that the guards there apply to them.
+"""Moves the outputs of a view or a FROM subquery to where they are used, so that a CASE or the like there guards them.
 
     SELECT CASE WHEN kind = 'num' THEN n END FROM (SELECT kind, val::int AS n FROM t) q
     ->   SELECT CASE WHEN kind = 'num' THEN val::int END FROM (SELECT kind, val FROM t) q
 
-An output that a condition needs for every row is not moved. The condition is pushed down to it later.
+Without the move, `val::int` would be computed, and could fail, for rows of other kinds. An output that a condition
+needs for every row is not moved. The condition is pushed down to that output later.
 
 Source: PostgreSQL 15, pull_up_simple_subquery (src/backend/optimizer/prep/prepjointree.c).
 """

@@ -121,7 +121,9 @@ def _compared(relation: Relation) -> Collection[ColumnId]:
 
 
 def _spares_rows(condition: Expression, window: tree.Window) -> bool:
-    """Whether PostgreSQL may evaluate a condition before a window's select list, as it concerns partitions or ranks."""
+    """Whether a condition is on a window's partition keys or ranks, so PostgreSQL may test it before the
+    select list.
+    """
     ranks = {column for column, call in window.calls if call.aggregate is None and call.name in RANKS}
     about_ranks = not ranks.isdisjoint(walk.references(condition))
     return about_ranks or _is_about_keys(condition, _partition_keys(window), set(columns_of(window)))
@@ -170,7 +172,10 @@ def _split(conditions: Conditions, goes_down: Callable[[set[ColumnId]], bool]) -
 
 
 def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Conditions:
-    """Return the conditions that would only compare columns below a barrier. Not all are leakproof (`barrier_keys`)."""
+    """Return the conditions that would only compare columns if they were pushed below a security barrier.
+
+    Their other operands may still not be leakproof (see `barrier_keys`).
+    """
     telling = _computed_indiscreetly(barrier.input) if conditions else set()
     return [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
 
@@ -191,7 +196,7 @@ def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = 
 def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
     """Return the columns whose computation may leak a row, as through an error.
 
-    Pushdown would move that computation.
+    Pushing down a condition on such a column would move that computation to rows that the barrier hides.
     """
     found: set[tree.ColumnId] = set()
     for node in reversed(list(walk.nodes(relation))):  # inputs come first

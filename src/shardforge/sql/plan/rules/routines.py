@@ -4,7 +4,10 @@
 
 This is needed because these operators may evaluate an expression any number of times and in any order. The exception is
 a window function's arguments that modify something, which stay in their call (`execute/operators/window_arguments.py`).
-A user-defined aggregate with side effects is folded directly above its window, for every row and before any sort.
+
+For a user-defined aggregate, the window only collects each frame's values, and a separate call, the *fold*, runs the
+aggregate over them. A fold with side effects is moved directly above its window, so it runs for every row and before
+any sort.
 """
 
 from __future__ import annotations
@@ -27,9 +30,9 @@ def compute_routines_first(relation: Relation, ids: ColumnIds) -> Relation:
 
 
 def _folded_early(relation: Relation, ids: ColumnIds) -> Relation:
-    """Move folds down to their windows.
+    """Move the folds that have side effects down to their windows.
 
-    Where the binder puts them, a LIMIT could skip a frame or a spill repeat rows.
+    Where the binder puts them, a LIMIT could skip a frame, or a spill could evaluate a row twice.
     """
     frames: set[ColumnId] = set()
     _add_frames(relation, frames)
@@ -101,7 +104,10 @@ def _rewritten(relation: Relation, ids: ColumnIds) -> Relation:
 
 
 def _is_late(call: tree.AggregateCall | tree.WindowCall) -> bool:
-    """Whether the window operator evaluates a call's arguments itself. It needs the offset of `lag` in advance."""
+    """Whether the window operator evaluates a call's arguments itself, when a frame reaches their row.
+
+    That is impossible if the offset of `lag` has side effects, because the operator needs that offset in advance.
+    """
     if not isinstance(call, tree.WindowCall) or (call.aggregate is None and is_delicate(call.args[1:])):
         return False
     return bool(summary(call) & CHANGES) and not walk.has(call, LazyColumn)

@@ -5,12 +5,13 @@
     a = coalesce($1, a)                             ->   a IS NOT NULL AND ($1 IS NULL OR a = $1)
     CASE WHEN $1 THEN a = 1 ELSE b = 2 END          ->   ($1 IS NOT TRUE OR a = 1) AND ($1 OR b = 2)
 
-PostgreSQL plans for specific parameter values. Here, a choice that depends on parameters becomes optional filters, for
-which a scan gets a `Branch`. An OR is evaluated from left to right, so a branch that is not taken still raises no
-error.
+PostgreSQL plans for specific parameter values, but here one plan serves all values. So a CASE or COALESCE that
+parameters decide (a *choice*) becomes *optional filters*: ORs whose first arms test only parameters. A scan then picks
+its access path at run time (`nodes.Branch`). An OR is evaluated from left to right, so a branch that is not taken still
+raises no error.
 
-Each result is true for the same rows as the original, but may be NULL where that was false. The rule therefore rewrites
-only conditions.
+Each result is true for the same rows as the original, but may be NULL where the original was false. The rule therefore
+rewrites only conditions.
 
 Source: PostgreSQL 15, eval_const_expressions_mutator (src/backend/optimizer/util/clauses.c).
 """
@@ -173,7 +174,10 @@ def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] 
 
 
 def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
-    """Simplify unless it splits an AND. PostgreSQL keeps `whole` intact, so one conjunct may guard another."""
+    """Simplify `inner`, or return `whole` if that would split an AND whose conjuncts may guard each other.
+
+    PostgreSQL keeps `whole` intact, so it never reorders those conjuncts.
+    """
     simple = _plain(inner)
     parts = walk.conjuncts(simple)
     return simple if len(parts) == 1 or all(map(is_discreet, parts)) else whole
@@ -369,6 +373,6 @@ class _Indexed:
 
 
 def _form(value: Any) -> tuple[object, ...]:
-    """Return an expression's shape without columns, which views rename, and values, which templates parameterize."""
+    """Return an expression's shape without columns, which views rename, and values, which may be parameterized."""
     nodes = (node for node in walk.nodes(value) if not isinstance(node, _LEAVES))
     return tuple((type(node), getattr(node, "proc", None), getattr(node, "op", None)) for node in nodes)

@@ -151,9 +151,7 @@ class _Extraction:
         return tree.Project(result, tuple((made, tree.ColumnRef(c, 0)) for made, c in outputs))
 
     def _limit(self, limit: tree.Limit) -> Relation:
-        """Evaluate subqueries in LIMIT and OFFSET first, as a single row to which the limited rows are joined
-        laterally.
-        """
+        """Rewrite subqueries in LIMIT and OFFSET as a single row, to which the limited rows are joined laterally."""
         limited = replace(limit, input=self.relation(limit.input))
         bounds = (limit.limit, limit.offset)
         if not walk.has(bounds, tree.Subquery):
@@ -207,9 +205,9 @@ class _Extraction:
         return self._semi_join(other, part) if is_its_own else None
 
     def _beside(self, part: Expression, left: Relation, right: Relation) -> tuple[Expression, Relation, Relation]:
-        """Extract the subqueries of an outer join's condition.
+        """Extract the subqueries of an outer join's condition into the side that they reference.
 
-        They must use one side only, and run only for row pairs.
+        They must reference one side only. They are made lazy, so that they run only when a pair of rows is tested.
         """
         used = _outer_of(part)
         if not used & set(columns_of(right)):
@@ -316,7 +314,7 @@ def _may_run_first(subquery: tree.Subquery, effects: list[Any], is_ordered: bool
 
 
 def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, tied: list[Any], *, shared: bool) -> LazyColumn:
-    """`tied` are the side effects that the subquery has or can observe."""
+    """Build the lazy reference to a subquery's value. `tied` are the side effects that it has or can observe."""
     calls = (replace(node, args=(), retset=False) for node in tied if isinstance(node, tree.Call))
     return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
 
