@@ -1,9 +1,12 @@
 """Lists, reads and writes the backups at a destination, and works out which of them are usable.
 
-Each backup has a folder (see `layout`). Its manifest is written last and never modified. A folder without a manifest is
-an unfinished backup, which the next attempt resumes or removes. A backup with a corrupt manifest or a missing file is
-skipped with a warning, as are the backups that build on it. A merged backup supersedes the backups whose recovery
-points it covers, and they are no longer listed as usable.
+A destination is a folder or an object store, in which each backup has a folder (see `layout`). An incremental backup
+builds on a *base*, and the bases form a *chain* back to a full backup. A *recovery point* is a restorable timestamp.
+
+A backup's manifest is written last and never modified. A folder without a manifest is an unfinished backup, which the
+next attempt resumes or removes. A backup with a corrupt manifest or a missing file is skipped with a warning, as are
+the backups that build on it. A merged backup supersedes the backups whose recovery points it covers (its *parts*), and
+those are no longer listed as usable.
 
 A full backup may be made concurrently with incremental ones (`Backup.beside`). Once it is finished, it becomes the base
 of the incremental backup that spans its timestamp, whichever base that backup's manifest names. So the chain of changes
@@ -70,7 +73,7 @@ class File(msgspec.Struct, frozen=True):
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A finished backup."""
+    """The manifest of a finished backup, which holds the commits from `after` up to `until`."""
 
     format: int
     id: str
@@ -103,7 +106,8 @@ class Backup(msgspec.Struct, frozen=True):
     key: str = ORIGINAL
     """The id of the encryption key, if the destination is encrypted."""
     overlaps: tuple[Timestamp, ...] | None = None
-    """The `until` of other backups later than `after` that the cluster has confirmed as its own.
+    """The end timestamps (`until`) of other backups that ended after `after`, and that the cluster confirmed as its
+    own.
 
     None if this was not checked, as in backups of release 0.5.0.
     """
@@ -132,7 +136,7 @@ class Backup(msgspec.Struct, frozen=True):
     def first(self) -> Timestamp:
         """The earliest recovery point.
 
-        It is never before the start of the lineage, because the cluster may have lost commits from before then.
+        It is never before this history began (`Lineage.began`), as the cluster may have lost earlier commits.
         """
         return min(max(self.since, self.lineage.began), self.until)
 
@@ -214,7 +218,7 @@ class Archive:
         self.unmergeable: dict[str, StorageError] = {}
         """The backups that a merge could not read, with the error, keyed by folder. Merges do not retry them."""
         self.listed_claim = 0
-        """The highest claim number in the last listing. Earlier claims may have expired."""
+        """The number of the last ownership claim (see `ownership`) in the listing. Earlier ones may have expired."""
         self._listing: Listing[Folder] = Listing()
         self._last: Survey | None = None
         self._listed_until = Timestamp(0)
@@ -320,7 +324,7 @@ class Archive:
         return self._listing.folders.get(backup)
 
     def is_long_unlisted(self, now: Timestamp) -> bool:
-        """Whether a complete listing is overdue. With short backup intervals, a background chore does it earlier."""
+        """Whether a complete listing is overdue. With short backup intervals, background work lists earlier."""
         return 0 < self._listed_until <= now - 2 * RELIST_SECONDS * 1_000_000
 
     def _is_stale(self, survey: Survey) -> bool:
@@ -352,8 +356,7 @@ class Archive:
             read = await self._manifests(listed, before)
             found = await self.run(partial(_folders, listed, read))
             seen = {name for folder in found.values() for name in folder.faults}
-            # A manifest that has disappeared since the listing may have been merged into a backup that the listing
-            # lacks.
+            # A manifest that disappeared after the listing may have been merged into a backup that is not listed yet.
             if (seen <= faults and None not in read.values()) or names == (later := await listing()):
                 return found
             names, before, faults = later, list(found.values()), faults | seen
@@ -472,7 +475,7 @@ def _newest_in(survey: Survey | None) -> Timestamp:
 
 
 def _folders(listed: Mapping[str, Names], read: Mapping[str, Backup | str | None]) -> dict[str, Folder]:
-    """Compare the manifests that were read with the files that were listed."""
+    """Build each `Folder` from its manifests, and record a fault for an unreadable manifest or a missing file."""
     folders = {}
     for name, names in listed.items():
         folder = folders[name] = Folder(names, [], {})

@@ -36,9 +36,9 @@ _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
 _NONCE_BYTES: Final = 12
 _KEY_LABEL: Final = re.compile(rb"key ([0-9a-f]{8})\n")
-"""The prefix of a document that is encrypted with any key but the original one.
+"""Matches the line with the key id that precedes an encrypted document, unless the destination's first key was used.
 
-It distinguishes a missing key from corruption.
+With this id, a reader can distinguish a missing key from corruption.
 """
 
 Pairs = list[tuple[bytes, bytes]]
@@ -51,7 +51,10 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
     length: int
     crc: int
     first: bytes
-    """Engine keys: `v`, the user key, and the complement of the commit timestamp (docs/internals/backup-format.md)."""
+    """`first` and `last` are engine keys: `v`, the user key, and the complement of the commit timestamp.
+
+    See docs/internals/backup-format.md.
+    """
     last: bytes
     count: int
 
@@ -106,7 +109,7 @@ class Codec:
         return self.open(sealed, name)
 
     def seal(self, data: bytes, where: str) -> bytes:
-        """Compress and encrypt data for storage at `where`."""
+        """Compress and encrypt data. `where` is its file name and position, which decryption must repeat."""
         return self.seal_compressed(compressed(data), where)
 
     def seal_compressed(self, packed: bytes, where: str) -> bytes:

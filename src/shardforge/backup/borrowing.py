@@ -1,7 +1,12 @@
 """Locks the existing objects that restored objects refer to, as DDL would, while a restore commits.
 
-The code calls these objects *borrowed* or *lent*. This module is also the final check on a restore plan: however the
-plan was made, a restored object never gets a link reference (`Kind.LINK`) to an existing object.
+For example, a restored table may use a type that the target database already has. The code calls such an object
+*borrowed* or *lent*. The restore's final transaction (`local`) locks each one, and fails if it was dropped or changed
+after the restore was planned.
+
+This module is also the final check on a restore plan: however the plan was made, a restored object never gets a *link*
+to an existing object. A link (`Kind.LINK`) ties objects that are altered or dropped together, such as a table and its
+partitions.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ from shardforge.sql.stored.references import ROLES, Kind, Reference, references
 
 
 class LentType(NamedTuple):
-    """An existing domain or row type whose values occur in the restored rows."""
+    """An existing domain or row type that restored rows use. `meaning` is its definition at planning time."""
 
     database: int
     oid: int

@@ -1,4 +1,7 @@
-"""Runs the per-row work of backups and restores in a node's bulk workers.
+"""Runs the per-row work of backups and restores in a node's bulk workers, off the event loop.
+
+Backups and restores move row versions in batches, called *pages*, with one call to the node for each page. `local` uses
+`FilePages` to read the pages of a backup, and `FileIngest` to store those of a restore:
 
     backup    links to a replica's files -> a worker selects the versions -> pages
     restore   pages -> a worker renumbers the keys and writes sorted files -> the shards' logs
@@ -63,7 +66,7 @@ class _Waiting:
         return name in self._jobs
 
     async def keep(self, name: Hashable, work: Work) -> None:
-        """Keep a job for the next call. An in-process job is free to start, so it is closed instead."""
+        """Keep a job for the next call. A job that runs in this process costs nothing to restart, so it is closed."""
         if work.plain or name in self._jobs:
             await work.close()
         else:
@@ -89,7 +92,7 @@ class FilePages:
         self._waiting = _Waiting()
 
     def serve(self) -> None:
-        """Serve page requests from other processes that have no replica of a shard that this process leads."""
+        """Serve pages of the shards that this process leads, to processes that have no replica of them."""
         self._coordinator.membership.calls.answer(READ_PAGE, self._on_read)
 
     async def _on_read(self, _sender: int, asked: tuple[Wanted, bytes]) -> list[Page]:

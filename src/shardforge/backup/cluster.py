@@ -1,7 +1,17 @@
 """Defines the interface through which a backup or a restore calls a cluster.
 
-`local` implements it in every node, and `shardforge.client` implements it over gRPC. The cluster retains old row
-versions for backups by means of named protected timestamps. Their names start with the destination's id (`place`).
+`local` implements it in every node, and `shardforge.client` implements it over gRPC. A backup calls `hold`, then `read`
+for each page of row versions, then `keep` and `release`. A restore calls `begin_restore`, then `write` for each page,
+then `finish_restore`.
+
+A *protected timestamp* is a named, expiring record that makes the cluster retain old row versions, or only deletions,
+from that timestamp on. These records are also how the cluster remembers its backups. Each name starts with the id of
+the backup destination (`place`):
+
+    <place>           the last backup, from which the next one continues
+    <place>=full      the last full backup
+    <place>=newest    the newest backup, recorded before its manifest is written
+    <place>+<suffix>  a backup attempt in progress
 """
 
 from __future__ import annotations
@@ -22,7 +32,7 @@ from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.feeds.protected_timestamps import OF_SLOT
 
 NO_WORKER = "53400"
-"""The SQLSTATE with which a node rejects a page while it has no free worker. The client retries until it has."""
+"""The SQLSTATE with which a node rejects a page while all its workers are busy. The client keeps retrying."""
 PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=4.0)
 """How long old versions are retained for a backup that stops renewing its protected timestamp."""
 DELETIONS_SECONDS = 35 * 86400.0
@@ -95,7 +105,7 @@ class Held(msgspec.Struct, frozen=True):
 
     timestamp: Timestamp
     last: Timestamp
-    """The timestamp of this cluster's backup at the destination since which it can report changes. 0 if none."""
+    """The timestamp of this cluster's last backup at the destination, from which the next can continue. 0 if none."""
     full: Timestamp
     """Like `last`, for the last full backup."""
     size_bytes: int
@@ -135,7 +145,7 @@ class Landing(msgspec.Struct, frozen=True):
     """An earlier attempt has stored everything up to this key."""
     notices: Sequence[str]
     losses: Mapping[str, str] = {}
-    """The kind of each notice that reports a loss."""
+    """Maps the text of each notice that reports something omitted to its kind of loss (`omissions.Omitted`)."""
 
 
 class Cluster(Protocol):

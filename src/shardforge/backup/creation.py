@@ -2,17 +2,20 @@
 
     protect old versions  ->  `started`  ->  pages, in key order  ->  `manifest`  ->  protect what the next one needs
 
+`started` and `manifest` are files at the destination. Old versions are protected by a *hold*, a named timestamp from
+which the cluster retains them. Before it writes, an attempt checks the destination's *claim*, the file that names the
+cluster which owns it (`ownership`). `decisions` chooses each step, and this module executes it.
+
 After an interruption, the next attempt finds `started` and the finished files, and resumes after the last file at the
-same timestamp. If the cluster has released the protected timestamp by then, the files are deleted and a new backup
-begins. `decisions` chooses each step, and this module executes it.
+same timestamp. If the cluster has released the hold by then, the files are deleted and a new backup begins.
 
-Making a backup never loses a recovery point. While the cluster retains every change for a destination, each backup to
-that destination includes those changes. Only a backup made by `backup run` lets the cluster release them, and only as
-far as the destination has them without a gap.
+Making a backup never loses a recovery point (a restorable timestamp). While the cluster retains every change for a
+destination, each backup to that destination includes those changes. Only a backup made by `backup run` lets the cluster
+release them, and only as far as the destination has them without a gap.
 
-A series of backups does not pause for a full backup. It only writes the full backup's `started`, just before an
-incremental backup, which therefore spans its timestamp. `finish_full` then resumes it like an interrupted backup, while
-the incremental backups continue.
+A *series*, the loop that makes backups at intervals, does not pause for a full backup. It only writes the full backup's
+`started`, just before an incremental backup, which therefore spans the full backup's timestamp. `finish_full` then
+resumes the full backup like an interrupted one, while the incremental backups continue.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ SIGN_SECONDS: Final = 3.0
 
 
 class _Draft(NamedTuple):
-    """The part of an unfinished backup that has been stored."""
+    """The stored part of an unfinished backup: its files, and the cursor from which reading continues."""
 
     id: str
     started: Started
@@ -166,7 +169,7 @@ class _Attempt:
 
     async def _begin(self, step: Begin, facts: Facts, on_full: Callable[[], None]) -> _Draft:
         cluster, archive = self._cluster, self._archive
-        # A destination that forbids deletion also retains full backups that can no longer be finished.
+        # An unfinished full backup may be listed only because deletion is forbidden, so check that its hold exists.
         if step.is_full_due and not (step.begun_full and await holds.still_held(cluster, step.begun_full)):
             on_full()
             self._ending.enter_context(holds.renewed(cluster, await self._begin_full(step.started)))
@@ -294,7 +297,7 @@ def _note_making(archive: Archive, name: str, ending: ExitStack) -> None:
 
 
 async def _unfinished(archive: Archive, survey: Survey, controls: str | None) -> dict[str, Unfinished]:
-    """Return the unfinished backups of a survey. `controls` is the cluster's id if the caller is its schedule."""
+    """Return the unfinished backups of a survey. `controls` is the cluster's id if the caller is its controller."""
     found, own = {}, archive.process
     for name, started in (await archive.unfinished(survey)).items():
         is_making = (archive.header.place, name) in own.making
@@ -306,7 +309,7 @@ async def _unfinished(archive: Archive, survey: Survey, controls: str | None) ->
 async def _resumed(
     cluster: Cluster, archive: Archive, name: str, started: Started, progress: Progress
 ) -> _Draft | None:
-    """Return the stored part of an interrupted backup, or None if it could not be finished or then restored.
+    """Return the stored part of an interrupted backup, or None if its hold or base is gone, or a file is corrupt.
 
     Several attempts may have stored a file with the same number. A file is accepted only if it starts where the
     previous one ends.

@@ -1,13 +1,13 @@
-"""Cuts a chain of backups into the pages of a restore, without decoding their rows.
+"""Cuts a chain of backups (a full one and its increments) into the pages of a restore, without decoding rows.
 
     full backup   |   block   |   block   |   block   |
     increment     |          block    :       |   block   |
     pages         |                   :   |  ...
 
-A page contains each backup's data for one key range. A block that lies entirely within a page stays compressed. A block
-that extends beyond the page is decompressed and split between two keys, found by binary search. So each byte is sent
-once, and only one or two blocks of each backup are in memory. A worker on the node applies the backups on top of each
-other (`restored_pages`).
+A *page* is what a restore sends to the cluster in one call. It contains each backup's data for one key range. A block
+that lies entirely within a page stays compressed. A block that extends beyond the page is decompressed and split
+between two keys, found by binary search. So each byte is sent once, and only one or two blocks of each backup are in
+memory. A worker on the node applies the backups on top of each other (`restored_pages`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Page = list[list[memoryview]]
 _LONG_LIST: Final = b"\xdd"
 """The MessagePack type byte of an array with a four-byte length."""
 _MARK_STEP: Final = 8
-"""The gap between two marks is about their distance from the current page divided by this number."""
+"""Marks (see `Outlook`) thin out: the gap between two is their distance from the current page divided by this."""
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
@@ -72,7 +72,10 @@ async def pages_of(
 
 
 class Outlook:
-    """Describes the key distribution of a backup's remaining data, so that shards are split before they fill."""
+    """Describes the key distribution of a backup's remaining data, so that shards are split before they fill.
+
+    The description is a list of *marks*. Each is a key, with the stored size of the data since the previous mark.
+    """
 
     def __init__(self, blocks: Sequence[Block]) -> None:
         self._keys = [mvcc.key_of(block.last) for block in blocks]

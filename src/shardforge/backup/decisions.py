@@ -1,4 +1,13 @@
-"""Decides the next step of a backup attempt, from the listing and the cluster's protected timestamps. PURE."""
+"""Decides the next step of a backup attempt, from the listing and the cluster's protected timestamps. PURE.
+
+`creation` gathers the `Facts`, calls `next_step`, executes the step, and repeats until it has a backup to write.
+Unfinished backups come first: each is left alone, discarded or resumed, or makes the attempt fail. If none is resumed,
+`new_backup` plans an incremental backup if there is a chain of backups to continue, and otherwise a full one.
+
+A *series* is the loop that makes backups at intervals. It makes its full backups concurrently with (`beside`) the
+incremental ones. A *take-over* is a backup to a destination that another cluster has owned so far. It starts a new
+history of backups (`Lineage`).
+"""
 
 from __future__ import annotations
 
@@ -34,6 +43,7 @@ class Unfinished(NamedTuple):
 
     started: Started | None
     maker: Maker
+    """Whether the process that started the backup is still running."""
     has_files: bool
 
 
@@ -44,6 +54,7 @@ class Facts(NamedTuple):
     has_changes: bool
     """Whether the cluster retains every change since `held.last`."""
     claim: int
+    """The number of the file that records this cluster's ownership of the destination (`ownership`)."""
     lineage: Lineage
     key: str
     """The id of the key that encrypts new data."""
@@ -60,8 +71,8 @@ class Facts(NamedTuple):
 class Refuse(NamedTuple):
     """Fail because another backup command is running on this machine.
 
-    This keeps slow commands that a timer starts from piling up. A program may keep running after its attempt has
-    failed, so the refusal applies only while the cluster still protects that backup's timestamp.
+    This keeps slow commands, such as those started by cron, from piling up. A program may keep running after its
+    attempt has failed, so the refusal applies only while the cluster still protects that backup's timestamp.
     """
 
     name: str
@@ -85,7 +96,7 @@ class Begin(NamedTuple):
     """Make a new backup."""
 
     started: Started
-    """The backup's record, still without the process and the name of the protected timestamp."""
+    """The record to write. The caller still has to add its process and the name of its protected timestamp."""
     is_full_due: bool
     """Whether to start a concurrent full backup, unless `begun_full` can still be finished."""
     begun_full: Started | None
@@ -178,7 +189,11 @@ def _is_own(cluster: str, held: Held) -> bool:
 
 
 def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
-    """Return `Held.last`, or the later timestamp up to which this cluster's backups have every change since."""
+    """Return the timestamp from which the next backup continues.
+
+    That is `held.newest` if this cluster's backups have every change from `held.last` up to it, and otherwise
+    `held.last`.
+    """
     reached = held.last
     for backup in backups:
         if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
@@ -187,7 +202,7 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
 
 
 def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
-    """Return the chain of the `last` backup, or else the newest full backup alone, or else an empty list."""
+    """Return the chain to build on: that of the backup ending at `last`, else the last full backup alone, else []."""
     known = {backup.until: backup for backup in backups if backup.until <= since}
     needed = chain(backups, known[last]) if last in known else []
     # The cluster is notified of a full backup only after the destination has it.

@@ -1,8 +1,11 @@
 """Resolves the dependencies of restored tables: types, functions, collations, sequences and queried relations.
 
-A *namesake* is an existing (*living*) object with the same name and kind as one in the backup. If it still has the same
-meaning, it is *lent* to the restored tables, which means that they use it. Otherwise the backup's object is restored
-alongside it. Only relations and extensions cannot be restored that way.
+`table_copy` uses this when a single table is restored into an existing database. It calls `has` to check whether a
+reference can be kept, and `provide` to satisfy all references of a restored object.
+
+A *namesake* is an existing (*living*) object with the same name and kind as an object in the backup. If the namesake
+still has the same meaning, it is *lent* to the restored tables, which means that they use it. Otherwise the backup's
+object is restored too, under another name if necessary. Only relations and extensions cannot be restored that way.
 
 PURE.
 """
@@ -205,8 +208,9 @@ class Dependencies:
         return _is_alike(old, known)
 
     def _as_written_in(self, known: Domain | Routine, text: str, place: ExpressionContext) -> str:
-        """Return the existing object's equivalent expression, which another author or release may have spelled
-        differently.
+        """Return the existing object's spelling of the expression `text`, or `text` if it has no equivalent one.
+
+        Another author or release may have spelled the same expression differently.
         """
         env = BindEnvironment(self._inside, ())
         return next((one for one in sorted(expressions_of(known)) if are_alike(env, place, text, one)), text)

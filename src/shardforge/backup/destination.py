@@ -37,14 +37,19 @@ _CONNECTION_SETTINGS: Final = (
 PART_BYTES: Final = 5 << 20
 PARTS_AT_ONCE: Final = 4
 _NO_PROXY: Final = {"proxy_url": "http://127.0.0.1:0", "proxy_excludes": "*,0.0.0.0/0,::/0"}
-"""obstore ignores https_proxy and similar variables only if it is given a proxy. This one excludes every host."""
-_UPLOADS: Final[Any] = {"timeout": "15m"}
-"""obstore has no timeout that resets as an upload progresses.
+"""Options that disable proxies.
 
-This one lets the parts in flight finish at 0.2 Mbit/s.
+obstore ignores https_proxy and similar variables only if it is given a proxy, so it gets a dummy that excludes every
+host.
+"""
+_UPLOADS: Final[Any] = {"timeout": "15m"}
+"""The options for large uploads.
+
+obstore has no timeout that resets as an upload progresses. This fixed one lets the parts in flight finish at 0.2
+Mbit/s.
 """
 _OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
-"""A response may take a long time, provided that data keeps arriving."""
+"""The options for all other requests. A response may take a long time, provided that data keeps arriving."""
 _SMALL_BYTES: Final = 256 << 10
 """An upload up to this size uses the same timeouts as other requests."""
 _BEFORE_OUR_NAMES: Final = "0"
@@ -226,7 +231,7 @@ def _client(url: str, *, is_large: bool) -> Any:
 
 
 def _needs_checksums(url: str) -> bool:
-    """S3 requires checksums under object lock. AWS's own tools use the same variable to disable them."""
+    """Whether to enable upload checksums, which S3 requires under object lock. The opt-out is that of AWS's tools."""
     is_off = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
     return SCHEMES[url.partition("://")[0]] == "AWS" and not is_off and "AWS_CHECKSUM_ALGORITHM" not in os.environ
 

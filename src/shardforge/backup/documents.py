@@ -1,4 +1,4 @@
-"""Encodes and reads a destination's small JSON objects: headers, claims, manifests and `started` records."""
+"""Encodes and reads a destination's small JSON objects: headers, ownership claims, manifests and `started` records."""
 
 from __future__ import annotations
 

@@ -67,7 +67,9 @@ def part(file: Path, start: int, length: int) -> bytes:
 
 
 def _hand_over(root: Path, chown: Callable[[int, int], None]) -> None:
-    """When running as root, hand a new file to the destination's owner, whose schedule must read and prune it."""
+    """When running as root, chown a new file to the destination's owner, so that scheduled backups can read and prune
+    it.
+    """
     if os.geteuid() == 0:
         owner = (root / HEADER if (root / HEADER).exists() else root).stat()
         if owner.st_uid:

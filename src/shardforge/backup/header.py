@@ -1,8 +1,8 @@
-"""Reads and maintains a destination's header, whose salt is needed to decrypt any backup there.
+"""Reads and maintains the header of a backup destination: a file with its id, and the salt needed for decryption.
 
-Invariant: a full backup and its successors depend on no older object. The header is the oldest object, so a lifecycle
-rule expires it first. Each full backup therefore has a copy of it. Any copy can open the destination, and the next
-backup rewrites the header. The header never changes, even when the key does.
+Invariant: a full backup and its successors depend on no older object. But the header is the oldest object, so an object
+store's lifecycle rule expires it first. Each full backup therefore has a copy of it. Any copy can open the destination,
+and the next backup rewrites the header. The header never changes, even when the key does.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Header(msgspec.Struct, frozen=True):
     encrypted: bool = False
     salt: _Hex = ""
     check: _Hex = ""
-    """A known plaintext, encrypted with the original key."""
+    """A known plaintext, encrypted with the key that the destination was created with. It identifies that key."""
 
 
 async def read_header(place: Destination, name: str = HEADER) -> Header | None:
@@ -98,7 +98,7 @@ def _new_header(file: KeyFile | None) -> Header:
 async def _codec(place: Destination, header: Header, file: KeyFile | None) -> Codec | None:
     """Return the codec, or None if no key in the file has been used at this destination.
 
-    A wrong key file must not be mistaken for a key rotation.
+    A key file with only unused keys is treated as a wrong file, and not as a key rotation.
     """
     if header.format > FORMAT:
         message = f"the backups have format {header.format}, but this release supports only format {FORMAT}"

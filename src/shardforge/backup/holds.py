@@ -1,7 +1,14 @@
-"""Manages the protected timestamps (*holds*) that retain old versions and deleted keys for backups.
+"""Manages *holds*: the protected timestamps from which the cluster retains old versions and deleted keys for backups.
 
-A backup attempt protects the versions that it reads. A finished backup leaves the protected timestamps that the next
-backup needs.
+`creation` calls these functions in this order:
+
+1. `hold_present` protects the versions that the attempt will read.
+2. `adopt` and `adopt_beside` report to the cluster a full backup whose attempt died just after it wrote the manifest.
+3. `renewed` keeps the hold from expiring while the files are written.
+4. `keep_for_next` leaves the holds that the next backup needs.
+
+A cluster that was started from a copy of another's disks has the same id. So a backup with this cluster's id counts as
+its own only if the cluster's holds confirm that.
 """
 
 from __future__ import annotations
@@ -35,7 +42,7 @@ async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> t
         held = await patient(lambda: cluster.hold(hold))
         if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
             return held, True
-        # Else retry: another backup just finished, and changes are retained from its timestamp.
+        # The hold failed although changes are retained, so another backup has just finished: retry from its timestamp.
         if not held.keep_seconds:
             return held, False
 
@@ -63,7 +70,10 @@ async def still_held(cluster: Cluster, started: Started) -> bool:
 
 
 def _held_seconds(started: Started) -> float:
-    """Return the lifetime of a backup's hold. A concurrent full backup is resumed only after the next backup."""
+    """Return the lifetime of a backup's hold.
+
+    That of a concurrent full backup must last until after the next backup.
+    """
     return max(PROTECTION_SECONDS, started.keep_seconds if started.beside else 0.0)
 
 
@@ -85,10 +95,10 @@ def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
 
 
 async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own: float, left: float) -> None:
-    """Make the cluster retain what the next backup needs.
+    """Make the cluster retain what the backup after `backup` needs.
 
-    It retains every change for `own` seconds. If that is 0, it uses the `left` seconds that remained of another
-    process's request.
+    The cluster retains every change for `own` seconds, which is the caller's own request. If `own` is 0, it does so for
+    the `left` seconds that remained of another process's request. If both are 0, it retains only deletions.
 
     Raises StorageError 55006 if the backup cannot be restored. The protected timestamps are then unchanged.
     """
@@ -99,9 +109,9 @@ async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own:
         raise StorageError(message, "55006", hint="Make the backup again.")
     if backup.full:
         await tell_of_full(cluster, archive, backup)
-    # `backup run` had to wait for another process's backup, so it gets all the time that remained when that backup
-    # began. That backup releases no versions: a copy of a destination has the same id, and `run` may be writing to the
-    # original.
+    # If `own` is 0, `backup run` had to wait for this backup, so its request gets all the time that remained when this
+    # backup began. And this backup releases no versions: it may have gone to a copy of the destination, which has the
+    # same id, while `run` writes to the original.
     changes = joined((one.since, one.until) for one in backups)
     since = next(first for first, last in changes if first <= until <= last) if own else until
     seconds = own or left
@@ -142,11 +152,11 @@ async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held:
 
 
 async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held: Held) -> tuple[Timestamp, ...]:
-    """Compute `Backup.overlaps` for a backup from the cached listing. `held` is from the start of its attempt.
+    """Return the end timestamps of this cluster's other backups within the range of `wanted` (`Backup.overlaps`).
 
-    A copy of the cluster's disks has the same cluster id. But one copy does not protect the other's unfinished backups,
-    and does not record the other's finished backups as its newest. The cluster is queried only if the listing contains
-    such a backup.
+    The candidates come from the cached listing, and `held` is from the start of the attempt. A copy of the cluster's
+    disks has the same cluster id. So an unfinished backup counts only if this cluster has its hold, and a finished one
+    only if this cluster has recorded it. The cluster is queried only if the listing has a candidate.
     """
     after, since, until = wanted
     survey, own = await archive.remembered(), {held.last, held.newest}

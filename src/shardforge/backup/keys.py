@@ -20,7 +20,7 @@ from shardforge.errors import QueryError
 
 KEY_BYTES_MIN: Final = 32
 ORIGINAL: Final = ""
-"""The id of the original key. Earlier releases support no other key, and record no key id."""
+"""The id of the original key is empty, because earlier releases support no other key and record no key id."""
 _KEY_LINE: Final = re.compile(rb"([0-9a-fA-F]{64}|[0-9a-zA-Z+/]{43}=)\r?\n?\Z")
 _LINES_AROUND_MAX: Final = 50
 """The maximum number of other lines that may precede, and that may follow, a free-form original key."""
@@ -43,7 +43,7 @@ class KeyFile(NamedTuple):
 
     contents: bytes
     path: Path | None = None
-    """None if the file cannot be read again, as with a pipe."""
+    """The path from which the file can be read again. None if it cannot, as with a pipe."""
 
     def __repr__(self) -> str:
         return f"the key file {self.path}"

@@ -4,6 +4,9 @@
     level 1                                               |          |          |
     level 0                                                                     | | | |     -> time
 
+An incremental backup builds on a *base*, and the bases form a *chain* back to a full backup. A restore reads the whole
+chain, so `merging` keeps it short.
+
 A *run* is a gapless part of a chain: each backup has every change since the previous one. `FAN_IN` backups of one level
 in a run are merged into one backup of the next level. So the length of a run, and the number of times that a byte is
 rewritten, grow with the logarithm of the run's age. A run that no backup extends any more is *closed*, and is merged
@@ -89,8 +92,9 @@ def is_outweighed(chain: Sequence[Backup]) -> bool:
 def base_in(chain: Sequence[Backup]) -> Backup:
     """Choose the backup in a chain that becomes the base of the next backup.
 
-    That is the last one, as long as merges keep the chain short. Otherwise the next backup repeats the changes of the
-    most recent backups, back to one that spans much more time than they do. So each row is read again only a few times.
+    The last backup is chosen, as long as merges keep the chain short. Otherwise an earlier one is chosen, and the new
+    backup repeats the changes of those after it. The chosen backup must span at least twice as much time as they do
+    together, so each row is read again only a few times.
     """
     if len(chain) < CHAIN_MAX or (len(chain) < 4 * CHAIN_MAX and any(backup.level for backup in chain[-CHAIN_MAX:])):
         return chain[-1]

@@ -1,6 +1,9 @@
 """Determines from manifests which history a backup belongs to. Restores and standbys rely on this. PURE.
 
-A cluster id does not identify a history, because a cluster keeps its id when its disks are reverted to a snapshot.
+A *history* is one unbroken sequence of commits. A cluster id does not identify it, because a cluster keeps its id when
+its disks are reverted to a snapshot. So each manifest records a `Lineage`, and the end timestamps of earlier backups of
+the same history. A *take-over*, in which a cluster replaces the previous owner of a backup destination, starts a new
+lineage.
 """
 
 from __future__ import annotations
@@ -48,7 +51,10 @@ def overlaps_of(parts: Sequence[Backup]) -> tuple[Timestamp, ...] | None:
 
 
 def with_lineage(backup: Backup, listed: Sequence[Backup]) -> Backup:
-    """Infer the lineage of a take-over by release 0.5.0, from the backups of the history that it replaced."""
+    """Return the backup, with a lineage added if it is a take-over by release 0.5.0, which recorded none.
+
+    A take-over is recognized as a full backup that spans a `listed` backup of another history.
+    """
     if backup.overlaps is not None or not backup.full or backup.beside or backup.lineage.began:
         return backup
     spanned = (one for one in listed if backup.since <= one.until < backup.until)
@@ -59,7 +65,7 @@ def _replaces(full: Backup, earlier: Backup) -> bool:
     """Whether a full backup belongs to a different history than an earlier backup that it spans."""
     if full.cluster and earlier.cluster not in ("", full.cluster):
         return True
-    # It also overlaps a backup of its own cluster, if that was still running at the full backup's timestamp.
+    # An earlier backup of the same history can be spanned too, but only if it was still running at `full.time_us`.
     return earlier.until > full.since and earlier.time_us + earlier.seconds * 1e6 < full.time_us
 
 

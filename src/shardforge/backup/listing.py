@@ -1,4 +1,4 @@
-"""Caches the listing of a destination's folders, so that a process need not list them all for each backup.
+"""Caches the listing of a backup destination, which has one folder per backup, so that it is rarely listed in full.
 
 A process may have several listings in progress at once. For each folder, the listing that started last wins.
 """
@@ -71,7 +71,7 @@ class Listing[T]:
 
     def __init__(self) -> None:
         self.folders: dict[str, T] = {}
-        """Replaced but never mutated, so a thread may read it."""
+        """The cached folders. The dict is replaced but never mutated, so a thread may read it."""
         self._begun = 0
         self._overtaken: dict[int, list[Scope]] = {}
         """For each listing in progress, the scopes of later listings that have already finished."""

@@ -1,11 +1,12 @@
 """Implements the `Cluster` interface for backups and restores on a node.
 
-A backup reads the store's version history. A restore writes rows under new table numbers, which no query can refer to
-yet, and writes the catalog rows in one transaction at the end. So nothing is visible until everything is there.
+A backup reads the store's version history. A restore has three steps. `begin_restore` plans the objects to create.
+`write` stores rows under new table numbers, which no query can refer to yet. `finish_restore` writes the catalog rows
+in one transaction. So nothing is visible until everything is there.
 
-The plan and the progress of a restore are rows in the meta shard, so each call may go to a different node. The state
-includes a deadline, after which the restored data is removed unless more has arrived. Every change to these rows locks
-the state row first.
+The plan and the progress of a restore are rows in the meta shard, which holds the cluster's metadata, so each call may
+go to a different node. The state includes a deadline, after which the restored data is removed unless more has arrived.
+Every change to these rows locks the state row first.
 
     s restore <name> plan     the objects to create
     s restore <name> state    the progress
@@ -309,7 +310,7 @@ class LocalCluster:
         return changes
 
     def _stand(self, made: Sequence[tuple[int, int]]) -> bool:
-        """Whether everything that a restore created still exists. A restored table's first storage is its oid."""
+        """Whether everything that a restore created still exists. A table matches by its oid or its current storage."""
         there = set()
         for database in self._catalog.databases():
             there.add((database.id, 0))

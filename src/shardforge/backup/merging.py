@@ -1,6 +1,6 @@
-"""Merges runs of small backups into larger ones that keep every recovery point.
+"""Merges consecutive small backups (the *parts*) into a larger one that can restore all the same timestamps.
 
-A merge works on the destination alone, and does not call the cluster. `levels` decides what to merge.
+A merge works on the backup destination alone, and does not call the cluster. `levels` decides what to merge.
 
     merge the parts' blocks  ->  new files  ->  read back  ->  manifest  ->  `GRACE_SECONDS`  ->  delete the parts
 
@@ -35,7 +35,10 @@ from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 
 GRACE_SECONDS: Final = limits.declare(__name__, "GRACE_SECONDS", 300, small=2)
-"""The parts are kept until the newest backup is this much later than their merge, so few readers have to list again."""
+"""The grace period: parts are deleted once the newest backup is this much later than their merge.
+
+Most readers of the parts finish within it, and need not switch to the merged backup.
+"""
 _STEP_PAIRS: Final = limits.declare(__name__, "_STEP_PAIRS", 256, small=4)
 """The maximum number of pairs per part in one sort, because sorting holds the GIL."""
 REST_IN_A_NODE: Final = 6.0
@@ -64,7 +67,7 @@ async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[
             await archive.folder(name)  # a full backup may have just finished
         survey = await archive.remembered()
         cuts = [started.wanted.since for started in begun.values() if started is not None and started.beside]
-        # If a chain used two keys, the loss of either would make the backup unreadable.
+        # Skip backups with an older key: if a chain used two keys, the loss of either would make it unreadable.
         without = {*archive.unmergeable, *(one.folder for one in survey.usable if one.key != archive.codec.key)}
         due = next_merge([backup for backup in survey.usable if backup.after >= after], without, cuts)
         try:

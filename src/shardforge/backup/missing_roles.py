@@ -3,6 +3,9 @@
 Views and SECURITY DEFINER routines run with their owner's privileges, and restrictive policies depend on role
 memberships. So a missing role is neither replaced by another nor omitted. It is created, without any privileges of its
 own.
+
+The restore planner (`plan`) calls these functions. `theirs` are the backup's roles, and `namesakes` are the cluster's
+existing roles with the same names. Both are keyed by the oids in the backup.
 """
 
 from __future__ import annotations

@@ -47,9 +47,9 @@ def unquoted(name: str) -> str:
 
 
 def readings(table: str) -> list[tuple[str, str]]:
-    """Return the (schema, name) pairs that [SCHEMA.]NAME may mean.
+    """Return the (schema, name) pairs that [SCHEMA.]NAME may mean, in order of precedence.
 
-    Earlier releases did not support quotes, and their interpretation takes precedence.
+    The first takes quotes literally, as earlier releases did. The second treats them as SQL quoting.
     """
     schema, _, name = table.rpartition(".")
     found = [(schema or "public", name)]
@@ -106,7 +106,7 @@ class Names:
 
 
 def _key(like: InSchema, name: str) -> tuple[type | None, int, str]:
-    """Relations and types share a namespace. Every other kind of object has its own."""
+    """Return the key under which a name must be unique. Relations and types share a namespace; other kinds do not."""
     if isinstance(like, Routine):
         return Routine, like.schema_id, name + signature(like).removeprefix(like.name)
     return type(like) if isinstance(like, NamedObject) else None, like.schema_id, name

@@ -1,6 +1,7 @@
 """Defines the kinds of loss that a restore can report. PURE.
 
-A notice that has a kind reports a loss, which fails the restore unless the user has accepted that kind.
+A *loss* is something in the backup that the restore omits or changes, such as a foreign key. A notice that reports a
+loss fails the restore, unless the user has accepted that kind of loss.
 """
 
 from __future__ import annotations

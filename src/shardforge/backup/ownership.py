@@ -6,6 +6,10 @@ Otherwise a restore could return another cluster's data, and `prune` could delet
 
 A claim is a new file, which only one writer can create. So two clusters never both succeed, and no file is overwritten.
 A destination of an earlier release has no claim, and goes to the next cluster that writes to it.
+
+A backup calls `admit` before it starts, and `check_claim` before it writes its manifest. A *take-over* is an operator's
+request to replace another cluster's claim. Each claim has a `Lineage`, which identifies the history of commits that the
+backups belong to. `held` is the cluster's own record of its backups at the destination.
 """
 
 from __future__ import annotations
@@ -26,8 +30,9 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
-"""A cluster remembers its newest backup for at least this range of timestamps, even while timestamps advance more
-slowly than wall-clock time.
+"""How far back, in timestamps, a cluster is sure to remember its newest backup.
+
+This holds even while timestamps advance more slowly than wall-clock time.
 """
 _HINT: Final = (
     "Give each cluster its own destination. If this cluster has replaced the other one, as after a restore,"
@@ -42,13 +47,13 @@ class Claim(msgspec.Struct, frozen=True):
     """A cluster's claim to a destination."""
 
     cluster: str
-    """Empty if the node was of release 0.4.0, which does not report the id.
+    """The owner's cluster id. Empty if the node was of release 0.4.0, which does not report the id.
 
     Any cluster may then claim the destination.
     """
     lineage: Lineage = Lineage()
     key: str = ORIGINAL
-    """A new key writes a new claim.
+    """The id of the encryption key. A new claim is written when the key changes.
 
     So the old key is not needed to read the claim, and a writer that lacks the new key stops.
     """
@@ -174,7 +179,7 @@ def _locked_out(reason: MissingKey) -> QueryError:
 
 
 def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
-    """Whether a backup with the cluster's id is newer than any that this cluster has made."""
+    """Whether a copy of this cluster has made a backup: one that has our id, but is newer than any that we made."""
     recent = max(held.newest, held.timestamp - _REMEMBERED_US)
     return any(backup.cluster == held.cluster and backup.until > recent for backup in backups)
 

@@ -1,7 +1,17 @@
 """Plans a restore of everything, of one database, or of one table.
 
-A plan is made once, from the catalog rows at the restored timestamp, and is persisted, so that a resumed restore uses
-the same oids and storage numbers. None of its objects enters the catalog before all data has been stored.
+A `Plan` lists the descriptors to create, and how to renumber the backup's rows for them. When a restore begins, the
+node parses the backup's catalog rows into `Contents`, and a `Planner` makes one of two kinds of plan:
+
+- `plan` restores *copies*, which get new oids. It maps the backup's roles to those of this cluster, allocates the oids,
+  and rewrites the references between the objects.
+- `plan_with_same_oids` restores everything exactly, into an empty cluster (see `whole`).
+
+In both, each table and sequence gets a new *storage number*, which identifies its data in keys. Anything that cannot be
+restored is reported in a notice, and counts as a *loss* that the user must accept (see `omissions`).
+
+A plan is made once and is persisted, so that a resumed restore uses the same oids and storage numbers. None of its
+objects enters the catalog before all data has been stored.
 """
 
 from __future__ import annotations
@@ -68,7 +78,10 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The cluster-wide state that a restore into an empty cluster includes in addition to the objects."""
 
     commit_keys: Table
-    """The staging table for the commit key records. It is also among the plan's tables."""
+    """The hidden table that holds the restored idempotency records (commit keys) until the restore commits.
+
+    It is also among the plan's tables.
+    """
     settings: dict[str, str]
 
 
@@ -86,12 +99,13 @@ class Plan(msgspec.Struct, frozen=True):
     types: dict[int, int] = {}
     """Maps old to new oids for the oids that stored rows may contain: those of types and of roles."""
     cluster: ClusterState | None = None
-    """None if the objects are restored as copies with new oids."""
+    """The additional state of an exact restore. None if the objects are restored as copies with new oids."""
     lent_types: tuple[LentType, ...] = ()
-    """The existing types that the rows are written for, as they were when the plan was made."""
+    """The existing types that the restored rows use. The restore fails if one changes after the plan was made."""
     losses: dict[str, str] = {}
-    """The kind of each notice that reports a loss."""
+    """Maps the text of each notice that reports a loss to the kind of that loss."""
     regs: RegMap = UNCHANGED
+    """The translation of the oids in columns of regclass and the other reg types."""
 
     def with_notices(self, more: Notices) -> Plan:
         """Return the plan with additional notices."""
@@ -117,7 +131,7 @@ class Contents:
         self.objects: dict[int, list[Object]] = {}
         self.positions: dict[int, bytes] = {}
         self.cluster_rows: dict[bytes, bytes] = {}
-        """The rows of `CLUSTER_KEYS`. A command of release 0.5.0 sends none."""
+        """The rows of `CLUSTER_KEYS`. Empty if the restore command is of release 0.5.0, which does not send them."""
         self.invalid_indexes: dict[int, Notices] = {}
         """The notices for the indexes that were removed from `objects`, keyed by table oid."""
         for key, value in rows:
@@ -151,7 +165,7 @@ def _storage_of(found: Table | Sequence) -> int:
 
 
 def _usable(found: Object) -> Object:
-    """Remove the indexes that were still being built from a table, because they are incomplete."""
+    """Return a table without the indexes that were still being built. Other objects are returned unchanged."""
     if isinstance(found, Table):
         return replace(found, indexes=tuple(index for index in found.indexes if index.state == "public"))
     return found
@@ -211,7 +225,10 @@ class Planner:
         return plan.with_notices(self._notices)
 
     def _reg_map(self) -> RegMap:
-        """Map either all values of the reg types or none, so that equal values stay equal."""
+        """Return how to translate the oids that are stored in columns of regclass and the other reg types.
+
+        If any of these values must keep its old oid, all of them do, so that equal values stay equal.
+        """
         reasons = [f"{part} depends on them" for part in self._reg_columns.obstacles()]
         if self._reg_columns.types and self._catalog.coordinator.cluster_version < ClusterVersion.V0_7:
             reasons.append("the cluster's upgrade has not finished")
@@ -334,7 +351,7 @@ class Planner:
         oids = self._roles | copy.lent | {database.id: inside.database.id}
         self._lent_types = lent_types(inside, copy.lent.values())
         for found in copy.made:
-            if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed schema may still have
+            if found.id < FIRST_USER_OID:  # `public` needs a new oid, as a renamed schema may still have the old one
                 oids[found.id] = await self._catalog.new_oid()
         self._notices |= copy.notices
         made: list[Descriptor] = [

@@ -33,7 +33,7 @@ class Process:
     process.
     """
     namespace: str = ""
-    """The boot and the pid namespace in which pids are valid. Several may share one host name."""
+    """Identifies the boot and the pid namespace in which `pid` is valid. A host name alone does not identify them."""
     making: set[tuple[str, str]] = field(default_factory=set)
     """The backups that this process is making, as (destination id, backup id)."""
 

@@ -2,6 +2,9 @@
 
     the backup's catalog  ->  the cluster makes a plan  ->  rows, in key order  ->  everything becomes visible
 
+This is the side that reads the backup and calls the `Cluster` interface. It sends the rows in pages, several at a time.
+Before that, it fails if the plan has a *loss* (something that cannot be restored) that the user has not accepted.
+
 An interrupted restore resumes where it stopped if the same restore is started again within an hour.
 """
 
@@ -41,7 +44,7 @@ UNDER_WAY: Final = 3
 """The number of pages in flight to the cluster."""
 
 _OUTDATED: Final = ("42704", "3D000", "0A000", "42710")
-"""Errors that invalidate the plan: those of `borrowing`, and a role or type that has been created in the meantime."""
+"""The SQLSTATEs that invalidate the plan: an object that it needs is gone or changed, or a name is now taken."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 EVERYTHING: Final = Selection()
@@ -57,9 +60,9 @@ class Restored(NamedTuple):
     at: int
     """The time of the state, in microseconds since 1970."""
     rows: int
-    """Includes index entries."""
+    """The number of rows that were written, including index entries."""
     notices: list[str]
-    """Includes the accepted losses."""
+    """The notices for the user, including those of accepted losses."""
 
 
 async def restore(
@@ -147,7 +150,10 @@ async def _lost_backups(archive: Archive, state: State) -> list[str]:
 
 
 async def _lost_slots(state: State) -> list[str]:
-    """Return a notice for each replication slot. Its consumer might recreate it and miss the changes in between."""
+    """Return a notice for each replication slot, since slots are not restored.
+
+    Without the notice, a consumer might recreate its slot and miss the changes in between.
+    """
     found: list[slots.Slot] = []
     async with aclosing(state.rows([(slots.PREFIX, prefix_end(slots.PREFIX))])) as parts:
         async for rows in parts:
@@ -160,7 +166,7 @@ async def _lost_slots(state: State) -> list[str]:
 
 
 def _lacks_worker(error: DatabaseError) -> bool:
-    """Other jobs may occupy all workers for hours, and a restore waits that long."""
+    """Whether the node had no free worker. This is retried without a deadline, as other jobs may take hours."""
     return error.sqlstate == NO_WORKER
 
 

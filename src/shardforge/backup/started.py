@@ -1,5 +1,8 @@
 """Defines the record of an unfinished backup, and infers from it whether the backup's process is running.
 
+The record is the file `started` in the backup's folder. It is written first, and has everything that another process
+needs to resume the backup.
+
 The record is not a lock. Any number of backups may run concurrently, so a backup whose process may be alive is simply
 left alone.
 """
@@ -45,16 +48,16 @@ class Started(msgspec.Struct, frozen=True):
     scheduled: bool = False
     """Whether the process is the cluster's controller. The next controller need not wait for it."""
     beside: bool = False
-    """Whether this is a full backup that runs concurrently with the incremental backups of a series."""
+    """Whether this is a full backup that runs concurrently with periodic incremental backups."""
     claim: int = 0
-    """The number of the claim under which a concurrent full backup started."""
+    """The number of the destination's ownership claim (`ownership`) when a concurrent full backup started."""
     lineage: Lineage = Lineage()
     key: str = ORIGINAL
     namespace: str = ""
     birth: str = ""
     """`namespace` and `birth` distinguish processes with the same host name and pid. Release 0.5.0 records neither."""
     by_command: bool = False
-    """Whether the process makes only this backup, rather than a series."""
+    """Whether the process makes only this backup, rather than backups at intervals."""
 
     def signed(self, own: Process, *, scheduled: bool, by_command: bool) -> Started:
         """Return the record with `own` as the process that makes the backup."""
@@ -75,8 +78,8 @@ class Maker(Enum):
 def maker_of(started: Started, own: Process, *, is_making: bool, controls: str | None) -> Maker:
     """Determine the state of the process that makes a backup.
 
-    `is_making` is whether this process is working on it. `controls` is the cluster that this process is the controller
-    of.
+    `own` is the calling process, and `is_making` is whether it is working on this backup. `controls` is the id of the
+    cluster whose controller it is, or None.
     """
     is_inherited = started.scheduled and started.cluster == controls
     if started.process == NOBODY or is_inherited:

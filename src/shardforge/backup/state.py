@@ -1,11 +1,11 @@
-"""Reads the state at a timestamp from a chain of backups, as rows in key order.
+"""Reads the state at a timestamp from a chain of backups (a full one and its increments), as rows in key order.
 
 Each backup is a sorted run of versions. The runs are merged block by block, up to the smallest key that all of them
 have been read to. For each key, the newest backup that contains it wins. One or two blocks of each backup are in
-memory. Only the catalog is read this way. Table rows are sent as blocks (see `cutting`).
+memory. A restore reads only the catalog this way, and sends table rows as undecoded blocks (see `cutting`).
 
-A backup may be merged and deleted while it is being read. Reading then resumes in the merged backup, after the last
-key. A standby reads the `Changes` of a single backup in the same way.
+While a backup is being read, `merging` may replace it with a larger one and delete it. Reading then resumes in that
+larger backup, after the last key. A standby reads the `Changes` of a single backup in the same way.
 """
 
 from __future__ import annotations
@@ -296,7 +296,8 @@ class _Run:
     async def _indexes_from(self, start: bytes) -> list[tuple[str, Sequence[Block]]]:
         """Return the files that may have versions from `start` on, with their blocks.
 
-        The catalog is in the last files.
+        The indexes are read from the last file backwards, so a read of the catalog, which sorts last, needs few of
+        them.
         """
         found = []
         for file in reversed(self._backup.files):

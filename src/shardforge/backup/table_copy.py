@@ -1,7 +1,11 @@
 """Plans the restore of one table as a copy that shares nothing with any existing table.
 
-The copy is a *family*: the table, its partitions or inheritance children, and their sequences and statistics. Links
-within the family are kept. Every link to another object is cut, and reported in a notice.
+The copy is a *family*: the table, its partitions or inheritance children, and their sequences and statistics. A *link*
+ties objects that are altered or dropped together, such as a table and its partitions. Links within the family are kept.
+Every link to another object is cut, and reported in a notice.
+
+The steps are to collect the family, assign free names, remove the parts whose references cannot be satisfied, and let
+`Dependencies` provide the types and functions that the rest uses.
 
 PURE.
 """
@@ -143,7 +147,7 @@ class _Family:
         return found
 
     def _wanted_name(self, member: Member) -> str:
-        """Descendants of a renamed copy are named after it."""
+        """Return a member's preferred name. If the table is renamed, its descendants are named after the new name."""
         old = self._root.name
         if not isinstance(member, Table) or self._name == old:
             return member.name
@@ -163,7 +167,7 @@ class _Family:
         return new
 
     def _table(self, old: Table) -> Table:
-        """Raises: MissingError."""
+        """Return the copy of a table, and add notices for the parts that it loses. Raises MissingError."""
         new, omissions = pruned(replace(old, triggers=(), rules=(), policies=()), self._around.has)
         self._notices.update(notice for omission in omissions for notice in self._told(old, omission))
         # Triggers and rules would write to the existing tables that their definitions name.

@@ -82,7 +82,11 @@ async def prune(archive: Archive, since: int) -> list[str]:
 
 
 async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Backup], list[str], list[str]]:
-    """Return the usable backups to delete, the names of all to delete, and the remains of interrupted deletions."""
+    """Return what `prune` deletes, as three lists.
+
+    They are the expendable usable backups, the names of those and of the obsolete unusable backups, and the folders
+    that interrupted deletions have left behind.
+    """
     unfinished = await archive.unfinished(survey)
     bases = {started.base for started in unfinished.values() if started is not None}
     superseded = max((backup.id for backup in survey.usable if backup.full and backup.time_us <= since), default="")
@@ -94,7 +98,7 @@ async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Ba
 
 
 def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
-    """Return one line for each key in the file and each missing key, stating whether it is still needed."""
+    """Return one line for each key in the key file and each missing key, stating whether it is still needed."""
     needs: dict[str, set[str]] = {}
     for backup in survey.usable:
         needs[backup.id] = needs.get(backup.base, set()) | {backup.key}

@@ -1,4 +1,7 @@
-"""Runs the background work (*chores*) of a backup series, which must never delay the backups themselves."""
+"""Runs the background work (*chores*) of the loop that makes periodic backups (`series`).
+
+The chores are finishing a full backup, merging and pruning. They must never delay the periodic backups.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,14 @@ Tell = Callable[[str, DatabaseError | None], None]
 class Chore:
     """One kind of background work. At most one run is in progress, and the backoff grows with each failure.
 
-    The job runner must not retry it, because each run needs fresh proof that this cluster still owns the destination.
+    A failed chore is not retried automatically. The loop calls `begin` again when it has fresh proof that this cluster
+    still owns the backup destination.
     """
 
     def __init__(self, name: str, owner: Tasks, tell: Tell, rest_seconds: float = 0.0) -> None:
         self.task: asyncio.Task[None] | None = None
         self.failing_since: float | None = None
-        """In event loop time."""
+        """The event loop time of the first consecutive failure, or None if the chore is healthy."""
         self._name = name
         self._owner = owner
         self._tell = tell
@@ -81,7 +85,7 @@ class Chore:
 
 
 class Pace:
-    """Detects whether a backup attempt has stalled. It reads further pages only after its last file is stored."""
+    """Detects a stalled backup from the pages that it reads. A hanging upload stops those reads too."""
 
     def __init__(self) -> None:
         self._now = asyncio.get_running_loop().time

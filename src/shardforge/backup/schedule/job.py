@@ -1,8 +1,14 @@
-"""The controller job that makes scheduled backups according to the `backup.*` settings.
+"""The job that makes scheduled backups according to the `backup.*` settings. It runs on the cluster's controller.
 
-A `Series` makes the backups. Concurrently, a round runs every second to persist the schedule's record and to release
-the protected timestamps that are no longer needed or too costly. The rounds never wait for the destination, so they
-continue while it hangs.
+A `Series` makes the backups, and reports to this job, which keeps a `Record` for the status and for the next
+controller. Concurrently, a *round* runs every second:
+
+1. It starts, stops or reconfigures the series to match the settings.
+2. It records an event if the backups have started or stopped failing.
+3. It releases the protected timestamps, which retain old row versions for backups, that are unneeded or too costly.
+4. It persists the record.
+
+The rounds never wait for the destination, so they continue while it hangs.
 """
 
 from __future__ import annotations
@@ -95,7 +101,7 @@ async def back_up_now(instance: Instance) -> int:
 
 
 class ScheduledBackups:
-    """The backup job of one incarnation. It runs while this process is the controller, and listens to its series."""
+    """The backup job of one process. It runs while the process is the controller, and is its series' `Listener`."""
 
     def __init__(
         self, instance: Instance, store: Store, open_archive: OpenArchive, record_event: Callable[[str], object]
@@ -107,7 +113,7 @@ class ScheduledBackups:
         self._is_failure_recorded = False
         """Whether the last backup event reported a failure."""
         self._record: Record | None = None
-        """None until this controller has read it."""
+        """The current record. None until this controller has read it."""
         self._stored = Record()
         self._left_places: set[str] = set()
         """The ids of former destinations whose protected timestamps have yet to be released."""
@@ -160,15 +166,18 @@ class ScheduledBackups:
         return "a standby makes no backups" if self._is_standby() else ""
 
     def _lacks_destination(self) -> bool:
-        """Whether the schedule came from another node's configuration, and is not known to have been turned off."""
+        """Whether this node has no destination, although an earlier controller's configuration had one.
+
+        This is a misconfiguration, unless ALTER SYSTEM has turned the schedule off or the cluster is a standby.
+        """
         if self._config.destination or _DESTINATION in self._instance.live.altered:
             return False
         return self._known().node not in (0, self._store.host.node) and not self._is_standby()
 
     def _is_standby(self) -> bool:
-        """Check both the role and the standby record.
+        """Whether the cluster is a standby, by its role or by its standby record.
 
-        A promotion removes the record first, and changes the role later.
+        Both are checked because a promotion removes the record first, and changes the role later.
         """
         return self._instance.live.role is ClusterRole.STANDBY or self._row(STANDBY_KEY) is not None
 
@@ -236,11 +245,11 @@ class ScheduledBackups:
             self._opened_with = destination, config.key_file
             cluster, wall_us = LocalCluster(self._instance), self._instance.clock.wall_us
             self._series = Series(cluster, self._open, self._terms, self, wall_us, scheduled=True, place=record.place)
-            # Only a backup proves that this node's key file is correct.
+            # With a key file, back up immediately, because only a backup proves that this node's file is correct.
             may_wait = record.newest and not record.failing_us and not config.key_file
             age = self._store.oracle.age_us(record.newest) / 1e6 if may_wait else inf
             self._task = spawn(self._run_series(self._series, age), name="scheduled backups")
-        if self._series is not None:  # a standby must stop at the timestamp that `demote` reported
+        if self._series is not None:  # pause after `demote`: the backup that it reported must stay the last one
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
 
     def _report_lack(self) -> None:
@@ -291,7 +300,10 @@ class ScheduledBackups:
         self._left_places -= done
 
     def _too_dear(self, rows: Rows, stuck_seconds: float | None, *, beside: bool) -> list[str]:
-        """Return the protected timestamps that must be released, of the backups or (`beside`) of the full backup."""
+        """Return the protected timestamps that retain too much while backups fail or a disk is low on space.
+
+        With `beside`, those of the concurrent full backup are checked, and otherwise those of the periodic backups.
+        """
         keeping, oracle = rules.keeping_versions(rows, self._known().place, beside=beside), self._store.oracle
         if not keeping:
             return []

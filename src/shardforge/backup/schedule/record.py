@@ -1,6 +1,7 @@
 """Defines the controller's record of its scheduled backups.
 
-The record is a row in the meta shard, so it is immediately available to the next controller.
+The record is a row in the meta shard, which holds the cluster's metadata. So it is immediately available to the next
+process that becomes the controller.
 
     s backup schedule    exists while a destination is set
 
@@ -36,11 +37,11 @@ class Record(msgspec.Struct, frozen=True):
     failing_us: int = 0
     """The time since which all attempts have failed."""
     error: str = ""
-    """The last error. It is kept after backups succeed again, unless a take-over resolved it."""
+    """The last error. It is kept after backups succeed again, unless `--take-over` resolved it."""
     sqlstate: str = ""
     error_us: int = 0
     neglected: tuple[str, ...] = ()
-    """The chores that are currently failing."""
+    """The names of the background tasks, such as merging and pruning, that are currently failing."""
     node: int = 0
     """The last controller whose own configuration set the destination, or 0 if ALTER SYSTEM set it."""
 

@@ -1,4 +1,9 @@
-"""The timing rules of a backup series: intervals, backoff, stall detection and retention. PURE."""
+"""The timing rules for periodic backups (a *series*): intervals, backoff, stall detection and retention. PURE.
+
+Between backups, the cluster retains every change by means of named *protected timestamps*, so that any point in time
+can be restored later. The last functions here choose which of these to release. Their `rows` are the protected
+timestamps by name, and `place` is the id of the backup destination. A *chore* is background work, such as pruning.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +116,7 @@ def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, besi
 def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
     """Return the protected timestamps of attempts that were abandoned before the `newest` scheduled backup began.
 
-    That of a concurrent full backup is included once the cluster knows of a later full backup.
+    A concurrent full backup counts as abandoned once the cluster knows of a later full backup.
     """
     found = [name for name in keeping_versions(rows, place, beside=False) if rows[name].renewed < newest]
     if (full := rows.get(full_protection(place))) is not None:

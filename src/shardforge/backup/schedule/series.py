@@ -1,9 +1,11 @@
-"""The loop that makes backups at intervals, each with every change since the previous one.
+"""The loop (*series*) that makes backups at intervals, each with every change since the previous one.
 
-Both the controller and `backup run` use it. Full backups, merges and pruning run concurrently with the loop, as chores.
+Both the controller and `backup run` use it. Each iteration waits for the interval or an on-demand request, opens the
+destination, makes one backup, and reports the outcome to a `Listener`. After a success it starts the *chores*, which
+run concurrently with the loop: finishing a full backup, merging and pruning. After a failure it backs off.
 
 A hanging destination is reported quickly, but the attempt is not abandoned. A request cannot be cancelled, so a second
-attempt would only occupy another thread, and the first attempt's writes could arrive after its own.
+attempt would only occupy another thread, and the first attempt's writes could arrive after those of the second.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ class Listener(Protocol):
     def failed(self, error: DatabaseError, pause: float | None) -> None:
         """An attempt has failed, and is retried after `pause` seconds.
 
-        None means that it hangs and is still running.
+        `pause` is None if the attempt hangs and is still running.
         """
         ...
 
@@ -130,8 +132,9 @@ class Series:
         self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
-        """Pause or resume. While paused, only on-demand backups run, as another cluster may soon own the
-        destination.
+        """Pause or resume the series.
+
+        While it is paused, only on-demand backups run, because another cluster may soon own the destination.
         """
         if is_resting != self._is_resting:
             self._is_resting = is_resting
@@ -327,7 +330,7 @@ class Series:
             self._listener.made(backup, _sound_spans(archive, await archive.remembered()))
 
     async def _make_room(self, archive: Archive) -> None:
-        """Prune after a failed backup, in case the destination is full. Every store reports that differently."""
+        """Prune after a backup failed with any storage error, because stores have no common error for being full."""
         backups, name = (await archive.recent()).usable, archive.header.place
         hold = (scheduled_protection(name) if self._scheduled else f"{name}+") + archive.token()
         held = await self._cluster.hold(hold)

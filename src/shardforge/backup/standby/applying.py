@@ -1,13 +1,18 @@
-"""Applies the steps of a standby, and carries out its promotion.
+"""Applies the steps of a standby cluster, and carries out its promotion. `follower` calls it.
+
+A *step* atomically advances the standby to a later timestamp of the primary, using the primary's backups. The standby's
+*record* is the row that stores its progress. There are three kinds of step:
 
     first step     ingest the rows as files, still invisible  ->  one transaction with the catalog
     later steps    ingest many rows that no query reads yet as files  ->  one transaction:
                    other changed rows  ->  definitions  ->  table locks  ->  (access rules)  ->  the record
     comparison     wait for the purge  ->  the same transaction, with the differing rows  ->  wait for the purge
 
-The code calls the ingestion of files before a step's commit *landing*. Each transaction first locks one key (`_TURN`),
-so the transactions of two controllers never overlap, and rows need no locks. The record is locked last, because a
-promotion may be requested while a large step is being written.
+A *comparison* checks every row against the backup. It is used when the changes alone cannot be trusted. The *purge* is
+the background deletion of dropped tables' rows. The code calls the ingestion of files before a step's commit *landing*.
+
+Each transaction first locks one key (`_TURN`), so the transactions of an old and a new controller never overlap, and
+rows need no locks. The record is locked last, because a promotion may be requested while a large step is being written.
 """
 
 from __future__ import annotations
@@ -78,7 +83,7 @@ _TURN: Final = meta_key("standby", "turn")
 _ROWS: Final = [(KEY_SPACE_START, META_START)]
 _SETTINGS: Final = (codec.SETTINGS_KEY, prefix_end(codec.SETTINGS_KEY))
 _DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX)), _SETTINGS])
-"""The key spans of a step's metadata. Slots are only stored aside, so that a promotion can list them."""
+"""The key spans of a step's metadata. Replication slots are stored inactive, only so that a promotion can list them."""
 _POLL_SECONDS: Final = 0.1
 
 log = logging.getLogger("shardforge.standby")
@@ -317,9 +322,10 @@ def _basis(record: Record) -> tuple[object, ...]:
 
 
 async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
-    """Return the tables of drop markers that were created and removed within a step.
+    """Return the tables of the drop markers that were written during a step, if the step removes any marker.
 
-    A merged backup may contain their rows.
+    A drop marker is the row that schedules a table's data for deletion. It may have been created and removed within the
+    step, while a merged backup still contains the table's rows.
     """
     start = codec.DROPPED_PREFIX
     if not any(key.startswith(start) and row is None for key, row in definitions.items()):

@@ -1,4 +1,8 @@
-"""Computes the differences between a standby's rows and a backup's state, reading each once in key order."""
+"""Computes the differences between a standby's rows and a backup's state, reading each once in key order.
+
+A standby cluster does this when it cannot prove that the backup's changes continue from its own rows. It then writes
+the differences in one transaction (see `applying`).
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,8 @@ COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
 async def differences(catalog: CatalogStore, state: State, tables: list[Table]) -> AsyncGenerator[Versions]:
     """Yield the writes that make this cluster's rows equal to a state, which has the given tables.
 
-    The rows of dropped tables are left to the purge. Rows that belong to no table are deleted, because a recovered
-    shard may be ahead of the catalog.
+    The rows of dropped tables are left to the background purge. Rows that belong to no table are deleted, because a
+    recovered shard may be ahead of the catalog.
     """
     keys = await run_preemptible(Keys, plan_of(tables).tables, OidMap({}))
     going = await _going(catalog, tables)

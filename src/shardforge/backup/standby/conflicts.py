@@ -1,4 +1,7 @@
-"""Acquires the table locks for a standby's step. As in PostgreSQL, readers that block it too long are terminated."""
+"""Acquires the table locks that a standby cluster needs before it applies DDL from the primary's backup (a *step*).
+
+As in PostgreSQL, readers that block the step for too long are terminated.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ _GROWING: Final = (
     *("indexes", "foreign_keys", "triggers", "partitions"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
 )
-"""Further such fields of a table that has lost none of its parts.
+"""More fields that can change without affecting readers, provided that the table has lost none of its parts.
 
 CHECK constraints are not included, because plans rely on them.
 """
@@ -42,8 +45,8 @@ log = logging.getLogger("shardforge.standby")
 async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[Change]) -> None:
     """Lock the relations whose changes conflict with readers, waiting until none is in use (rule R7).
 
-    Databases that are dropped or renamed are locked too. Other changes need only the catalog's mark (rule R9), because
-    a standby has no writers.
+    Databases that are dropped or renamed are locked too. A standby has no writers, so other changes need no lock. It is
+    enough that their commit marks the catalog in every process, which makes readers refresh it (rule R9).
     """
     catalog = instance.catalog
     oids: set[int] = set()

@@ -1,12 +1,17 @@
-"""Translates the primary's meta shard rows into those of a standby.
+"""Translates the primary's metadata rows (those of its meta shard) into those of a standby cluster.
 
-Descriptors, sequences and the oid counter are copied. Some rows refer to stored data that the standby's readers must
-not see: temporary objects, the markers of DDL that is filling or has dropped a storage, and restore plans. The standby
-stores these rows *aside*, under a prefix that the purge ignores. The transaction id counter is stored there too.
+`applying` calls `write_definitions` in each *step*, the transaction that applies one backup. Descriptors, sequences and
+the oid counter are copied.
+
+Some rows refer to stored data that the standby's readers must not see: temporary objects, restore plans, and *drop
+markers*. A drop marker names the data of a table (a *storage*) that DDL is still filling or has dropped. Normally the
+background *purge* deletes that data. The standby stores all these rows *aside*, under a prefix that the purge ignores.
+The transaction id counter is stored there too.
 
     s standby aside <the primary's key>
 
-Invariant: a storage or an index is purged once neither a descriptor nor an aside row refers to it.
+Invariant: a storage or an index is purged once neither a descriptor nor an aside row refers to it. At that point the
+standby writes a drop marker of its own.
 """
 
 from __future__ import annotations
@@ -44,8 +49,9 @@ _PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFI
 SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in (*_PREFIXES, COUNTER_KEY))
 """The key spans of the meta shard that a standby reads. All other rows are specific to their cluster."""
 LANDED: Final = PLANS_PREFIX
-"""The key of the one aside row that the standby creates itself: a plan with the tables that are ingested
-before a step.
+"""The key of the only aside row that does not come from the primary.
+
+It holds a plan that lists the tables whose rows were ingested ahead of a step.
 """
 
 
@@ -63,7 +69,9 @@ def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
 
 
 async def put_aside(transaction: Transaction, rows: Versions) -> None:
-    """Record a state's tables before their rows are ingested, so none leaks if another timestamp is applied instead."""
+    """Store table definitions aside before their rows are ingested, so that the rows are purged if the step is
+    abandoned.
+    """
     naming = (codec.CATALOG_PREFIX, codec.DROPPED_PREFIX, PLANS_PREFIX)
     await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
 
@@ -297,9 +305,10 @@ def _may_be_other(old: Descriptor, new: Descriptor) -> bool:
 
 
 def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:
-    """Return the table for a drop marker that spares the given guard keys.
+    """Return the table to put into a drop marker, changed so that the purge does not delete the given guard keys.
 
-    REINDEX replaces a constraint's index, but not its guards.
+    Guard keys are the keys that belong to a deferrable or exclusion constraint, under its oid. REINDEX replaces the
+    constraint's index, but not these keys.
     """
     storage = storage_number(table)
     indexes = tuple(

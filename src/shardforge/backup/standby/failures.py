@@ -1,4 +1,7 @@
-"""Classifies a follower's failures: which to report, when to retry, and which backups are corrupt. PURE."""
+"""Classifies a standby's failures to apply a backup: which to report, when to retry, and which mean corruption.
+
+PURE.
+"""
 
 from __future__ import annotations
 

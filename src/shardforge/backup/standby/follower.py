@@ -1,6 +1,14 @@
-"""The controller's job on a standby: it polls for backups, applies them, and carries out a promotion.
+"""The job that polls for the primary's backups, applies them, and carries out a promotion.
 
-It has no state that the next controller would need, because every step starts from the standby's record.
+It runs on the controller of a standby cluster. Each attempt does the following:
+
+1. Read the standby's *record*, the row with its progress and the operator's requests.
+2. List the backups at the destination.
+3. Choose a *step* (`steps`), which is a backup and the timestamp to advance to, and apply it (`applying`). A step with
+   a `Doubt` is a *comparison*: it checks all rows against the backup, instead of applying only the changes.
+4. If no step is left, complete a requested promotion, or record what blocks the standby.
+
+The job has no state that the next controller would need, because every attempt starts from the record.
 """
 
 from __future__ import annotations
@@ -45,7 +53,7 @@ if TYPE_CHECKING:
 LOOK_SECONDS: Final = 1.0
 """The interval at which the follower polls the record and, on a standby, the destination."""
 FORGET: Final = Method("standby.forget", NOTHING, NOTHING)
-"""Makes a process discard the numbers that it reserved before its cluster became a standby."""
+"""Makes a process discard the oids and other numbers that it reserved before its cluster became a standby."""
 
 _Orders = tuple[object, ...]
 
@@ -65,9 +73,12 @@ class Follower:
         """Whether the destination has failed since it was opened. If so, it or the key file may have been replaced."""
         self._failures = Failures()
         self._orders: _Orders | None = None
-        """The operator's requests at the time of those failures."""
+        """The operator's requests as of the last attempt. When they change, the failures are forgotten."""
         self._position = b""
-        """The ingestion position at the time of those failures."""
+        """The key up to which rows were ingested as of the last attempt.
+
+        When it advances, the failures are forgotten.
+        """
         self._lost_place = ""
         """The reason why `promote --now` proceeds without the destination. Empty if it does not."""
         self._damaged: dict[str, Damage] = {}
@@ -166,11 +177,12 @@ class Follower:
             return True
 
     async def _survey(self, archive: Archive, record: Record) -> Survey:
-        """List only the newest backups, as long as each one starts exactly where the standby is.
+        """List as little of the destination as is needed to choose the next step.
 
-        Otherwise earlier folders matter too: a full backup finishes long after later ones, and the witness's backup may
-        be gone. A proof that depends on the witness's backup needs a complete listing, because any backup in its chain
-        may be gone.
+        Only the newest backups are listed, as long as the next one starts exactly where the last applied backup (the
+        *witness*) ended. Otherwise earlier folders matter too: a full backup finishes long after later ones, and the
+        witness may be gone. If the next backup does not refer to the witness directly, everything is listed, because
+        any backup in the chain between them may be gone.
         """
 
         def step_in(survey: Survey) -> Step | None:

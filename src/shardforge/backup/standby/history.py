@@ -1,7 +1,12 @@
-"""Proves that a backup continues the standby's history. Without a proof, the standby compares all rows. PURE.
+"""Proves that a backup continues the standby's history of commits. Without a proof, the standby compares all rows.
+PURE.
 
 The proof is based on the *witness* (`Record.witness`), the end timestamp of the last backup that the standby took rows
-from. Timestamps have microsecond resolution, so two histories never end a backup at the same one.
+from. A backup continues the history if its manifest refers to the witness, directly or through other manifests.
+Timestamps have microsecond resolution, so two histories never end a backup at the same timestamp.
+
+Histories diverge, for example, when the primary's disks are reverted, or in a *take-over*, when another cluster starts
+to write to the backup destination.
 """
 
 from __future__ import annotations
@@ -54,7 +59,7 @@ def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
 
 
 def _line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
-    """Backups of release 0.4.0 have no cluster id, so they may belong to any cluster."""
+    """Return the backups of a cluster and its successors, and those of release 0.4.0, which have no cluster id."""
     return [backup for backup in backups if not cluster or not backup.cluster or descends(backup, cluster)]
 
 
@@ -79,7 +84,8 @@ def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
         return True
     if may_be_take_over:
         return False
-    if backup.overlaps is None:  # release 0.5.0 refuses a cluster that finds its copy's backup; rely on that
+    # Release 0.5.0 records no overlaps, but refuses to back up after a copy of its cluster did.
+    if backup.overlaps is None:
         return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
     return _descends_from(backup, witness, listed)
 
@@ -97,7 +103,7 @@ def _descends_from(backup: Backup, witness: Timestamp, listed: Sequence[Backup])
 
 def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Doubt:
     """Return the reason for a comparison when the standby needs the whole state of a backup."""
-    # A later backup also lacks a proof if the witness's backup was merely pruned.
+    # Only overlapping backups show a fork. A later one may lack a proof just because the witness's backup was pruned.
     overlapping = (one for one in listed if one.since <= record.applied < one.until)
     is_contradicted = any(not continues(one, record, listed) for one in overlapping)
     return Doubt.FORKED if is_contradicted or _is_taken_over(backup, record) else Doubt.GAP

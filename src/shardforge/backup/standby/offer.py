@@ -1,4 +1,8 @@
-"""Determines which backups at a destination a standby can apply, and what keeps it from advancing. PURE."""
+"""Determines which backups at a destination a standby can apply (the *offer*), and what keeps it from advancing. PURE.
+
+`follower` computes the offer from each listing, and `steps` chooses a backup from it. A backup is refused if it is
+corrupt or was made by a newer release.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def _series(release: str) -> list[int]:
 def hindrance(survey: Survey, offer: Offer, record: Record, *, can_advance: bool) -> str:
     """Return why a standby may lack commits that were backed up. Empty if it lacks none, or will get them in time.
 
-    `can_advance` is whether it would have a step if it had no delay.
+    `can_advance` is whether the standby could apply a backup now if it had no configured delay.
     """
     line = offer.backups
     newest = max(line[-1].until if line else record.applied, record.applied)

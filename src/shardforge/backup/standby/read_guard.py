@@ -1,6 +1,8 @@
 """Blocks clients and backups from reading a recovered standby until its rows have been compared with a backup.
 
-Its shards may have stopped at different commits, so it could show a state that the primary never had.
+After `shardforge recover`, the shards may have stopped at different commits, so the standby could show a state that the
+primary never had. Recovery gives the cluster a new id. Reads fail until the standby's record shows a comparison under
+that id.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Defines the standby's record, which holds its source and its progress.
+"""Defines the standby's record: the metadata row that holds the location of the primary's backups, and the progress.
 
-Any process can read or create the record, and the controller's follower advances it.
+Any process can read or create the record. The controller's `follower` advances it in *steps*, each of which applies one
+backup. A *comparison* is a step that checks all rows against the backup, instead of applying only its changes.
 
     s standby record      exists while the cluster is a standby
-    s standby promoted    the last record, from a promotion until the cluster is demoted or follows again
+    s standby promoted    the *last record*: a copy kept from a promotion until the cluster is demoted or follows again
 
 Every change to either row locks the record first. The record advances in the transaction that applies a backup.
 """
@@ -56,6 +57,7 @@ class Record(msgspec.Struct, frozen=True):
     """The state of a standby. Times are the primary's, in microseconds since 1970, or 0 for none."""
 
     place: str
+    """The path or URL of the destination with the primary's backups."""
     key_file: str = ""
     """A path on the nodes. Empty if the backups are not encrypted."""
     delay_seconds: float = 0.0
@@ -93,7 +95,7 @@ class Record(msgspec.Struct, frozen=True):
     """The timestamp of `newest_us`."""
     promote_now: bool = False
     lacking: tuple[str, ...] = ()
-    """Descriptions of the primary's replication slots and subscriptions. Set only in the last record."""
+    """The primary's replication slots and subscriptions, which a promotion loses. Set only in the last record."""
 
     @property
     def stage(self) -> Stage:
@@ -131,9 +133,9 @@ class Record(msgspec.Struct, frozen=True):
 
 
 CALLED_OFF: Final = Record("")
-"""The placeholder for the last record after a promotion that only re-enabled writes.
+"""The last record of a demoted cluster that was promoted again, which only re-enabled its writes.
 
-It makes that promotion idempotent.
+Storing this placeholder makes that promotion idempotent.
 """
 
 _decoder: Final = msgspec.msgpack.Decoder(Record)

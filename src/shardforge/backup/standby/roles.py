@@ -1,8 +1,14 @@
-"""Implements the role changes that an operator can request: follow, promote, take over and demote.
+"""Implements the role changes that an operator can request for a cluster.
+
+    follow     makes an empty cluster a standby, which applies the backups at a destination
+    promote    makes a standby or a demoted cluster accept writes
+    take over  makes a promoted cluster the owner of the destination that it followed
+    demote     stops the writes of a primary, and makes a final backup
 
 Each is a sequence of durable steps, and can be retried after a lost response. The order of the steps maintains one
-invariant: a cluster accepts client writes only while it has no standby record, and therefore never while it applies
-backups. A step that enables writes specifies the role that it replaces, so a delayed command cannot undo a later one.
+invariant: a cluster accepts client writes only while it has no standby record (`record`), and therefore never while it
+applies backups. A step that enables writes specifies the role that it replaces, so a delayed command cannot undo a
+later one.
 
 Times are in microseconds since 1970.
 """
@@ -138,9 +144,9 @@ class Roles:
         return [] if last is None else list(last.lacking)
 
     async def _check_moment(self, record: records.Record, to_us: int) -> None:
-        """Raise 22023 unless the backups cover a time.
+        """Raise 22023 unless the backups cover the target time of a promotion.
 
-        Otherwise the standby would skip its delay only to find that out.
+        Without this check, a delayed standby would apply backups ahead of its delay for a promotion that then fails.
         """
         archive = await self._open(record.place, record.key_file)
         spans = spans_of(followed_line(readable(await archive.survey()), record))
@@ -248,9 +254,9 @@ class Roles:
         return moment_us
 
     async def _look_before_demotion(self) -> str:
-        """Like `_successor`.
+        """Return the id of another cluster that owns the destination, or "". Raises if it is unset or unreachable.
 
-        It runs first, because a planned switchover that cannot succeed must not stop the writes.
+        This runs before the demotion, because a planned switchover that cannot succeed must not stop the writes.
         """
         if not self._instance.config.backup.destination:
             hint = f"Set the one that the standby follows: ALTER SYSTEM SET backup.destination = '...'. {_NO_BACKUP}"

@@ -53,7 +53,10 @@ class _Furthest:
         self._by_key = {_key_of(one): one for one in self._by_id.values()}
 
     def name(self, descriptors: Rows) -> None:
-        """Record the keys that the sequences have used since. ALTER SEQUENCE and TRUNCATE assign new keys."""
+        """Record the keys under which later descriptors store each sequence.
+
+        ALTER SEQUENCE and TRUNCATE assign new keys.
+        """
         for _, row in each(descriptors):
             found = codec.decode_row(row)[1]
             if isinstance(found, Sequence) and found.id in self._by_id:

@@ -1,4 +1,8 @@
-"""Opens and monitors the destination that a standby reads. Only `promote --now` times out on a slow one."""
+"""Opens the backup destination that a standby reads, and wraps it as read-only.
+
+A slow request is normally awaited indefinitely. It times out only while the caller is in a hurry, as in `promote
+--now`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""Chooses the backup that a standby applies next, and the timestamp to advance to. PURE."""
+"""Chooses a standby's next *step*: the backup that it applies, and the timestamp to advance to. PURE.
+
+A step never passes the configured delay, or the target time of a promotion. `next_step` tries these in order:
+
+1. If the standby's own rows are in doubt, a *comparison*, which checks all rows against a backup.
+2. If the standby is empty, the latest complete state.
+3. The changes in a backup that provably continues the standby's history (`history`).
+4. A comparison with the latest complete state.
+
+Large steps ingest rows as files before they commit (*landing*). An interrupted ingestion is completed if possible.
+"""
 
 from __future__ import annotations
 

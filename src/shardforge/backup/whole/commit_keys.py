@@ -1,7 +1,9 @@
 """Restores the records of commit keys, through a staging table that has no descriptor in the catalog.
 
-A record makes a retried transaction succeed without any effect. So it must not take effect before that transaction's
-rows are visible, and must not outlive an abandoned restore.
+A *commit key* is a client's idempotency key for a transaction. Its record makes a retry of that transaction succeed
+without any effect. So a record must not take effect before the transaction's rows are visible, and must not outlive an
+abandoned restore. The records are therefore restored into the staging table, and the restore's final transaction copies
+them to their real keys.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ async def remove_records(transaction: Transaction) -> None:
 
 
 async def take_records(transaction: Transaction, staging: Table) -> None:
-    """Write the staged records, and leave the staging table to the purge."""
+    """Copy the staged records to their real keys, and mark the staging table for background deletion."""
     coordinator = transaction.coordinator
     as_records = Keys([(staging, RECORDS)], OidMap({}))
     async with aclosing(_rows(coordinator, staging)) as chunks:

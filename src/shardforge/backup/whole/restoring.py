@@ -1,4 +1,12 @@
-"""Implements the first and last step of a restore of everything. In between, rows arrive as in any restore."""
+"""Implements the first and last step of a restore of everything. In between, rows arrive as in any restore.
+
+`plan_everything` advances the oid counter past the backup's oids, and plans to restore each object under its old oid.
+If the cluster is not empty, it plans copies with new oids instead.
+
+`write_cluster` runs in the final transaction of a restore with the old oids. It replaces the cluster's roles, databases
+and schemas (`replacement`), and writes the backup's definitions, settings and commit keys (the records that make
+retried transactions idempotent).
+"""
 
 from __future__ import annotations
 
