@@ -6,5 +6,5 @@ the client protocols. It chooses the database instance that a session runs on, a
 stops serving.
 
 Invariants: both client protocols use the same rules to decide who must authenticate (`authentication.py`). Memory is
-reserved before it is used: by `lobby.py` before a login, and by `reservation.py` afterwards.
+reserved before it is used: before a login from the budget in `lobby.py`, and afterwards through `reservation.py`.
 """

@@ -104,7 +104,7 @@ class AccessAudit:
             raise
 
     def _is_on_anywhere(self) -> bool:
-        """Whether any database or role is audited. A backup contains the rows of all databases."""
+        """Whether any database or role is audited. If so, commands are too, because a backup reads all databases."""
         catalog = self._catalog()
         stored: list[Mapping[str, str]] = []
         if catalog is not None:

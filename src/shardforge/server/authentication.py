@@ -1,5 +1,9 @@
 """Decides who may log in and how they must authenticate. All protocols use this module.
 
+A protocol first calls `Logins.needs_password`, which applies the pg_hba-style rules. It then checks the client's proof
+through `Logins.judged`, which throttles attempts after recent failures. Meanwhile the connection holds a `Ticket`: its
+share of the memory budget for connections that have not logged in (the *lobby*).
+
 A cleartext password, from Basic credentials or the console, is checked against the role's SCRAM verifier on a thread. A
 correct password is cached as a keyed digest, so it is hashed only once.
 
@@ -115,7 +119,7 @@ class Logins:
         self.is_private = bool(secret)
         self._secret = secret
         self._secret_verifiers: dict[Verifier | None, Verifier] = {}
-        """The secret's verifier for each role verifier. The two share a salt."""
+        """Maps a role's SCRAM verifier to a verifier for the node's secret with the same salt."""
         self._errors = errors
         self._audit = audit
         self._clock = clock
@@ -190,10 +194,10 @@ class Logins:
         A correct proof is delayed too. Otherwise an attacker could abandon every attempt that is not answered
         immediately.
 
-        No attempt is refused because of the failures of others: after `WAIT_SECONDS_MAX` it is judged anyway. So is an
-        attempt whose slot in the lobby is needed, since new connections then wait in the lobby's queue instead. The
-        number of waiting attempts is bounded only by the memory budgets of their connections, because an attacker could
-        exhaust any other bound to lift the throttle.
+        No attempt is refused because of the failures of others: after `WAIT_SECONDS_MAX` it is judged anyway. The delay
+        also ends when the lobby needs the connection's memory, because the lobby's queue then slows down new attempts
+        instead. The number of waiting attempts is bounded only by the memory budgets of their connections, because an
+        attacker could exhaust any other bound to lift the throttle.
         """
         who = attempt.origin.host, attempt.user
         with ticket.delayed():
@@ -233,7 +237,11 @@ class Logins:
     async def _check_password(
         self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking, ticket: Ticket
     ) -> None:
-        """Basic sends the password with every call, so a connection that last sent the right one is not throttled."""
+        """Raise 28P01 unless the password is correct.
+
+        Basic authentication sends the password with every call. So a correct one is not throttled if the connection's
+        previous password was correct too.
+        """
         connection = attempt.origin.host, attempt.origin.port, attempt.user
         was_proven = self._proven.pop(connection, False)
         right = password is not None and await self._is_right(verifier, password, blocking, ticket)

@@ -1,6 +1,8 @@
 """Runs a coroutine eagerly up to its first suspension, which most coroutines never reach.
 
-If it does suspend, a flow (`pgwire/flow.py`) awaits the rest of it.
+The PostgreSQL protocol uses this to handle a message directly in the callback that received it. If the handler does
+suspend, the connection's *flow* awaits the rest of it. A flow is a coroutine that is stepped without an asyncio task
+(`pgwire/flow.py`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Tracks *calls*: requests that each appear to have their own session, and that commit their own work."""
+"""Tracks *calls*: requests that each appear to have their own session, and that commit their own work.
+
+gRPC requests and the web console's queries are calls. They have no PostgreSQL connection, so a `Call` registers as the
+session's client instead, through which the statement can be cancelled or the session terminated.
+"""
 
 from __future__ import annotations
 

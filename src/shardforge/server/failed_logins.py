@@ -1,9 +1,9 @@
 """Computes the throttling delay for logins after wrong passwords from the same address.
 
-Each failure for a role doubles the delay before the next attempt for that role is judged. Many failures across roles
-slow down the whole address, except for roles that have logged in from it, because behind a proxy all clients share one
-address. For the same reason, a success does not clear the failures. Otherwise a busy application would lift the
-throttle for an attacker.
+Each failure for a role doubles the delay before the next attempt for that role is checked. Many failures across roles
+slow down the whole address. Roles that have already logged in from the address are exempt from that, because behind a
+proxy all clients share one address. A success does not clear the failures, because a busy application behind the same
+proxy would then lift the throttle for an attacker.
 
 PURE: the caller passes in the time.
 """
@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 PAUSE_SECONDS_MIN: Final = 0.05
 PAUSE_SECONDS_MAX: Final = 2.0
 FREE_FOR_AN_ADDRESS: Final = 10
+"""The number of failures, across all roles, before a whole address is throttled."""
 FORGIVEN_SECONDS: Final = 600.0
 REMEMBERED_MAX: Final = 10_000
 _NAME_MAX: Final = 64

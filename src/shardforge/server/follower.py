@@ -1,8 +1,11 @@
-"""Decides which sessions a node serves with follower reads, at closed timestamps.
+"""Decides at login whether a session gets *follower reads*: slightly stale, read-only access to this node's replicas.
 
-A session that writes must never be refused (25006) because of a default. So a session that itself requests `bounded` or
-`eventual` gets follower reads unless it declares that it writes. If that level is only the default of the role or the
-cluster, the session or its role must also declare it read-only.
+Such a session reads at a closed timestamp, up to which no more commits can appear. It asks for this with the
+consistency level `bounded` or `eventual`.
+
+A session that writes must never be refused (25006) because of a default. So a session that itself requests one of these
+levels gets follower reads unless it declares that it writes. If the level is only the default of the role or the
+cluster, the session or its role must also set `default_transaction_read_only`.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ _BYTEA = 17
 LARGE_BYTES: Final = 1 << 20
 """Copying this many bytes takes a fraction of a millisecond. The code yields after each larger value."""
 REMEMBERED_MAX = 200
-"""The maximum number of parameter shapes, and of row shapes, that are cached per session."""
+"""The maximum number of entries in each of a session's caches of parameter decoders and row encoders."""
 
 
 def _bool_text(value: bool) -> bytes:  # a value of the type

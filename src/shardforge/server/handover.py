@@ -17,16 +17,14 @@ from dataclasses import dataclass
 from struct import Struct
 
 REPORT = Struct("!II")
-"""A process's report to the first process: the total number of clients received over this link, and its
-current number.
-"""
+"""The format of a report to the first process: the clients received over this link so far, and the current count."""
 NO_ROOM = 2**32 - 1
 """The client count that a process reports if it would refuse clients.
 
-It gets none while another process accepts them.
+It is then sent no clients as long as another process accepts them.
 """
 FULL_LEADER = 2**24
-"""A saturated leader adds this to its reported count, so it gets clients only if all other processes do so too."""
+"""A saturated shard leader adds this to its reported count, so it gets clients only if all processes are saturated."""
 REPORT_SECONDS = 0.1
 """The interval at which a process reports, if its counts have changed."""
 READ_BYTES = 512 * REPORT.size
@@ -47,6 +45,7 @@ class Share:
     handed: int = 0
     taken: int = 0
     present: int = 0
+    """`handed` counts the clients sent to it. It last reported `taken` as received, and `present` as connected."""
     progress_at: float = 0.0
     """The time when the process last took a client, or had none waiting."""
     has_reported: bool = False

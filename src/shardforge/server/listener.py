@@ -8,7 +8,9 @@ The listener only peeks at the byte, so the chosen protocol reads the connection
     0x16    direct TLS; ALPN selects "postgresql" or "h2"                    PostgreSQL or gRPC, decrypted here
     other   unknown; the PostgreSQL protocol reports the error               PostgreSQL
 
-Every connection holds a ticket from the process's `Lobby`, and gets its protocol only once the lobby has room for it.
+A PostgreSQL client may then be passed to another process of this machine (`handover`). Every connection that stays
+waits for room in the *lobby*, the memory budget for connections that have not logged in. Only then does it get a
+transport and its protocol. A `Ticket` is a connection's share of that budget.
 """
 
 from __future__ import annotations
@@ -40,7 +42,10 @@ EXHAUSTED_SECONDS = 1.0
 HELD_SECONDS = 5.0
 """The longest time that a client waits for the other processes of a starting machine."""
 CROWD_MIN = 4
-"""With fewer connections than this in the lobby, a shortage of descriptors is due to logged-in clients."""
+"""The minimum number of unauthenticated connections at which some are evicted to free descriptors.
+
+With fewer, a shortage of descriptors is due to logged-in clients.
+"""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
 """The number of bytes of the TLS ClientHello to peek at. This usually covers all of it."""
@@ -120,7 +125,7 @@ class _ByAlpn(asyncio.Protocol):
 
 
 class _Arrival(asyncio.Protocol):
-    """Wraps a client's protocol during setup. It stops counting as arriving exactly when its protocol counts it."""
+    """Removes a client from `Listener.arriving` just as its real protocol starts, so that it is always counted once."""
 
     def __init__(self, protocol: Callable[[], asyncio.Protocol], arrived: Callable[[], None]) -> None:
         self._protocol = protocol
@@ -146,7 +151,7 @@ class _Socket(unpatched.Socket):
         super().close()
 
     def detach(self) -> int:
-        """uvloop calls this instead of `close`."""
+        """Release the ticket too, because uvloop calls this instead of `close`."""
         self.ticket.release()
         return super().detach()
 
@@ -395,7 +400,9 @@ def _host_of(sock: socket.socket) -> str:
 
 
 def _lowered(sock: socket.socket) -> socket.socket:
-    """Move a connection to the lowest free descriptor. Otherwise the reserved ones would fill up one by one."""
+    """Move a connection to the lowest free descriptor, so that it does not occupy one that is reserved for
+    the shards.
+    """
     try:
         lowest = sock.dup()
     except OSError:  # a thread took the free descriptor first

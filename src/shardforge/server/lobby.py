@@ -1,11 +1,18 @@
 """Admission control for unauthenticated connections, with one memory budget (the *lobby*) for all ports.
 
-The listener takes a `Ticket` for each connection that it accepts. The connection waits in a queue, and nothing is read
-from it, until the budget has room for its buffers. A ticket is released at login, or when its socket closes.
+The listener takes a `Ticket` for each connection that it accepts. The ticket passes through three states:
 
-A full budget never locks out new connections. While any are queued, the connections that have gone longest without
-progress are evicted. The longer the queue has waited, the shorter the timeout (*patience*) for each step of a login,
-down to `PATIENCE_SECONDS_MIN`. Client addresses are served round-robin, and each protocol has a small reserve.
+1. *Silent*: the client has sent nothing yet.
+2. *Queued*: its first bytes have arrived, but nothing is read until the budget has room for its buffers.
+3. *Served*: its memory is charged to the budget, and its protocol runs the login.
+
+A ticket is released at login, or when its socket closes. Client addresses are served round-robin, and each protocol has
+a small reserve.
+
+A full budget never locks out new connections. While any are queued, a periodic tick evicts the served connections that
+have gone longest without progress. The longer the queue has waited, the shorter the timeout (*patience*) for each step
+of a login, down to `PATIENCE_SECONDS_MIN`. A client that is waiting for the node gets a few *reprieves*, each of which
+restarts its timeout instead of evicting it.
 """
 
 from __future__ import annotations
@@ -23,13 +30,13 @@ LIMIT_PART: Final = 10
 """The budget is a tenth of the process's memory limit, up to `BYTES_MAX`."""
 BYTES_MAX: Final = 256 << 20
 CONNECTIONS_MAX: Final = 4096
-"""Beyond this number, connections wait in the kernel's backlog. Each one that is not served yet takes about 2 kB."""
+"""Beyond this number, connections wait in the kernel's backlog. A silent or queued one takes about 2 kB here."""
 PLAIN_BYTES: Final = 96 << 10
-"""The memory of a connection's objects, plus `ALLOWANCE_BYTES`."""
+"""The charge for a connection without TLS: the memory of its objects, plus `ALLOWANCE_BYTES`."""
 TLS_BYTES: Final = PLAIN_BYTES + (288 << 10)
-"""The event loop allocates 256 kB for each TLS connection."""
+"""The charge for a TLS connection, for which the event loop allocates another 256 kB."""
 GRPC_BYTES: Final = 256 << 10
-"""The additional memory of a gRPC connection: its other half in grpcio, and its first call."""
+"""The additional charge for gRPC: the local connection that forwards it to the grpcio server, and its first call."""
 ALLOWANCE_BYTES: Final = 64 << 10
 """The bytes that a protocol may buffer without a further charge. Every login fits within this."""
 
@@ -41,9 +48,9 @@ PATIENCE_TICKS: Final = 12
 A login step takes several event loop iterations, and the client is not at fault if those are slow.
 """
 QUEUE_SECONDS: Final = 6.0
-"""The timeout reaches its minimum before a connection has been queued for this time."""
+"""The timeout shrinks linearly as the oldest queued connection waits, and would reach zero after this time."""
 STEPS_MAX: Final = 3
-"""The maximum number of times that progress renews a ticket, so that a busy client cannot keep its slot forever."""
+"""The maximum number of login steps, and of reprieves, that restart a timeout. So no client keeps its slot forever."""
 TICK_SECONDS: Final = 0.025
 EVICTIONS_MAX: Final = 8
 """The maximum number of evictions per tick, so that the handshakes that follow do not block the event loop."""
@@ -76,9 +83,9 @@ class Ticket:
         self.delays = 0
         """The number of node operations that the client is currently waiting for."""
         self.reprieves = 0
-        """The number of evictions skipped because of those waits.
+        """The number of times that the connection was not evicted, because it was waiting for the node.
 
-        Each one ends the throttling of its waiting attempts.
+        When this rises, `authentication` stops delaying the connection's throttled password checks.
         """
 
         self.is_spared = False
@@ -96,7 +103,10 @@ class Ticket:
             self.renew()
 
     def renew(self) -> None:
-        """Restart the timeout after progress by the node, which the client must not be able to trigger at will."""
+        """Restart the timeout because the node has made progress for this client.
+
+        Unlike `advance`, this has no limit, so call it only for events that the client cannot trigger at will.
+        """
         if self.lobby is not None:
             self.lobby.renew(self)
 
@@ -125,7 +135,7 @@ class Ticket:
 
     @asynccontextmanager
     async def hashing(self) -> AsyncIterator[None]:
-        """Guard the hashing of a password. A connection hashes one at a time, and is not evicted during its first."""
+        """Let a connection hash one password at a time. It cannot be evicted while its first one is hashed."""
         if self.lobby is None:
             yield
         elif self._hashing is None:
@@ -163,7 +173,7 @@ class Lobby:
         self.evicted_total = 0
         self._used_by: Counter[Kind] = Counter()
         self._silent: dict[Ticket, None] = {}
-        """The tickets of connections that have sent nothing. All three states are ordered by `Ticket.since`."""
+        """The tickets of connections that have sent nothing. Like the next two dicts, it is in `since` order."""
         self._queued: dict[Ticket, _Line] = {}
         self._served: dict[Ticket, None] = {}
         self._lines: dict[_Line, dict[Ticket, Callable[[], None]]] = {}
@@ -268,7 +278,8 @@ class Lobby:
         if not self._lines:
             return None
         _, host = next(iter(self._lines))
-        # Compare the tickets that would be served. The oldest peer may never be served, and would otherwise always win.
+        # Of this address's queues, pick the one whose next ticket is oldest. Queue age would always favour peers, whose
+        # oldest tickets may never be served (see `_first_of`).
         ticket = min(map(self._first_of, self._lines_of(host)), key=lambda one: one.since)
         if self._fits(ticket.kind, ticket.base, self._admission_end):
             return ticket
@@ -278,7 +289,10 @@ class Lobby:
         return [(kind, host) for kind in Kind if (kind, host) in self._lines]
 
     def _first_of(self, line: _Line) -> Ticket:
-        """A node times out after two seconds and dials again, so only its newest connection is worth serving."""
+        """Return a queue's oldest ticket, or the newest for peers.
+
+        Another node gives up and redials after two seconds, so its older connections are dead.
+        """
         tickets = self._lines[line]
         return next(reversed(tickets) if line[0] is Kind.PEER else iter(tickets))
 

@@ -30,7 +30,7 @@ class _Wait:
     """A lock wait, as seen by the session's process. The lock and its queue may be in another process."""
 
     place: tuple[int, int, int]
-    """The statement's start time and the session's numbers of row and advisory locks. Any change means a new wait."""
+    """Identifies the wait: the statement's start time, and how many row and advisory locks the session holds."""
     since: float
     query: str
     is_examined: bool = False

@@ -1,5 +1,9 @@
 """Reserves memory for the messages of logged-in clients before their bytes are read.
 
+When a protocol learns the length of a long message, it calls `try_expect` or `expect` to reserve memory from the node's
+budget. It calls `watch` while the bytes arrive, and `arrived` once they have. `hold` accounts for the messages that are
+received but not yet answered.
+
 Invariant: a message longer than `SHORT_BYTES` is read only after the budget has granted the memory for all its copies.
 A stalled message keeps that memory only while no one else is waiting for it.
 """
@@ -20,9 +24,12 @@ from shardforge.server.formats import LARGE_BYTES
 COPIES: Final = 4
 """A message is held in four forms: as received, as fields, as decoded values, and as the row that stores them."""
 LONE_COPIES: Final = 3
-"""The maximum number of those copies that exist at once. The last one is freed late, which affects the next message."""
+"""The maximum number of those copies that exist at once, which is enough for a message that arrives alone.
+
+The last copy is freed late, and so overlaps with the next message.
+"""
 TEXT_COPIES: Final = 7
-"""The parser makes further copies of a statement's text, in one step that the memory meter cannot interrupt."""
+"""The number of copies for SQL text. The parser makes more, in one step that the memory check cannot interrupt."""
 SHORT_BYTES: Final = 64 << 10
 """The bytes that a connection may buffer without a reservation."""
 TRIM_POLLS: Final = 10
@@ -73,7 +80,8 @@ class Reservation:
             if needed > budget.room_for_messages:
                 raise self._refusal(length)
             return needed <= budget.free
-        # The accounts assume that the caches are full. One message at a time may use the memory that is actually free.
+        # The budget assumes that the caches are full. One message at a time may use the memory that is measured as
+        # free.
         alone = length * (LONE_COPIES if copies == COPIES else copies)
         if alone > budget.limit - budget.users["program"]():
             raise self._refusal(length)
@@ -88,7 +96,7 @@ class Reservation:
                 if self.try_expect(length, copies):
                     return
                 if poll % TRIM_POLLS == 0 and self._budget.messages <= self._budget.limit // MARGIN_PART:
-                    await asyncio.to_thread(trim)  # no other message blocks it, but memory that was freed may
+                    await asyncio.to_thread(trim)  # freed memory may not have been returned to the system yet
                 await unpatched.sleep(POLL_SECONDS)
         raise self._refusal(length)
 
@@ -127,7 +135,7 @@ class Reservation:
 
     def _resize(self, size: int) -> None:
         margin = self._budget.limit // MARGIN_PART
-        if size > margin:  # a message admitted by measurement also leaves room for moderate ones
+        if size > margin:  # cap the charge, so that a huge message leaves room for moderate ones
             size = min(size, max(self._budget.room_for_messages - margin, margin + 1))
         more, self.size = size - self.size, size
         self._budget.messages += more

@@ -1,4 +1,7 @@
-"""Locates a result's columns in its rows, packed (`storage.rows.packing`) or not, and writes their cells. PURE.
+"""Finds the values of a result's columns in its rows, and writes each as a *cell*, in its wire format. PURE.
+
+A row is a tuple of *slots*. In a *packed* row (`storage.rows.packing`), a slot may hold the stored bytes of a whole
+table row, so that several columns are fields of one slot. Those are written without being decoded if possible.
 
 This module is written for mypyc. Each protocol adds its own framing around the cells.
 """
@@ -34,12 +37,12 @@ class Column:
         self.encode = encode
         self.slot: i64 = slot
         self.reader = reader
-        """None if the slot holds the value itself."""
+        """Reads field number `place` from the stored row in the slot. None if the slot holds the value itself."""
         self.place: i64 = place
         self.stored_type: i64 = -1
         """Fields of this type are written directly from their stored bytes.
 
-        Older layouts may have another type, or no such field.
+        A row that was stored before an ALTER TABLE may have another type, or no such field.
         """
         if reader is not None and cell.reads(reader.newest[place].oid):
             self.stored_type = reader.newest[place].oid

@@ -45,9 +45,7 @@ class ScramExchange:
         self._binding = binding
         self._binds = False
         self._bound = b""
-        """The header of the client's first message and the channel binding data, which its final message must
-        repeat.
-        """
+        """The bytes that the client's final message must repeat: its first header, and any channel binding data."""
         self._nonce = ""
         self._messages = ""
 

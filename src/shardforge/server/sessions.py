@@ -1,8 +1,12 @@
 """Manages the sessions of one node, independently of the client protocols.
 
-A protocol gets the database instance for a client from `serving`, starts the session with `log_in`, and registers the
-session's client in `clients`, so that its statement can be cancelled or the session terminated. When the node stops
-serving, `end_incarnation` terminates every session of its instance.
+A session runs on an `Instance`, which holds the catalog and the access to the store. A node has one instance for each
+*incarnation*, which is one period of serving as a member of the cluster. It may also have read-only instances for stale
+reads from its own replicas.
+
+A protocol gets the instance for a client from `serving`, starts the session with `log_in`, and registers the session's
+client in `clients`, so that its statement can be cancelled or the session terminated. When the node stops serving,
+`end_incarnation` terminates every session of its instance.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ from shardforge.txn.store import Store
 SERVING_SECONDS = 10.0
 """How long a connecting client waits for this node to start serving."""
 STATUS_SECONDS = 0.5
-"""The same timeout for a status request. After it, the login is checked against the last known roles."""
+"""How long a status request waits for this node to serve. It is then checked against the last known roles."""
 LEASE_TICK_SECONDS = 0.1
 """The interval at which a waiting client checks whether an expired lease has been renewed."""
 SHOWN_CHARACTERS = 200
@@ -204,10 +208,11 @@ class Sessions:
         return [one for one in (self.instance, *stale) if one is not None]
 
     async def serving(self, seconds: float | None = None) -> Instance:
-        """Return the instance, waiting for a while if this node is not serving yet. Raises ConsensusError 57P03.
+        """Return the instance for a new session, waiting a while if this node is not serving. Raises ConsensusError
+        57P03.
 
-        Without its lease, a node admits clients only to stale reads, because other nodes may have changed roles and
-        passwords.
+        While its membership lease has expired, a node admits clients only to stale reads, because other nodes may have
+        changed roles and passwords.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (seconds or self.serving_seconds)
@@ -241,7 +246,7 @@ class Sessions:
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
         known = self._last_known()
-        if known is not None and not known.is_stale and lacks_rules(known):  # a stale one reads them at each login
+        if known is not None and not known.is_stale and lacks_rules(known):  # a stale instance rereads them at login
             return False
         return self.logins.trusts(
             self.config.security, origin, None if known is None else known.catalog.role_named(SUPERUSER)
@@ -421,7 +426,7 @@ class Sessions:
             raise NetworkError("sorry, too many clients already", "53300")
 
     async def login_key(self, instance: Instance) -> bytes:
-        """Return the cluster's key for deriving the password data that clients are shown."""
+        """Return the cluster's key for deriving the mock SCRAM salt that is shown for a user without a password."""
         if not self._login_key:
             if not (instance.is_stale or self.serves):  # reading it needs a majority
                 return self._interim_login_key

@@ -47,7 +47,7 @@ class Siblings:
         return sum(self._all[_SESSIONS::_FIELDS]) - self._own[_SESSIONS]
 
     def note_incarnation(self, incarnation: int) -> None:
-        """Publish this process's incarnation in the cluster's roster."""
+        """Publish the number under which this process is currently registered as a member of the cluster."""
         self._own[_INCARNATION] = incarnation
 
     def note_metrics_port(self, node: int, port: int) -> None:

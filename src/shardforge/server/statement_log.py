@@ -36,7 +36,8 @@ _STANDARD_STATES = standard_states()
 class StatementLog:
     """Records metrics, spans, statements and errors.
 
-    Constants appear only in a tally's example, which is never shown.
+    A statement's constants are kept only in the example that is stored with its statistics (`Tally`) for later
+    planning, and that example is never shown.
     """
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
@@ -50,8 +51,8 @@ class StatementLog:
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
         session.note_answer(prepared)
-        # The response has been sent, so the work on the text must not bail out to the general path, which would respond
-        # again.
+        # The response has been sent. So slow work below uses `run_to_end`, because aborting the fast path would make
+        # the general path respond again.
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = run_to_end(self._tally, session, prepared)

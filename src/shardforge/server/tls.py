@@ -1,6 +1,6 @@
 """Loads and validates a node's certificates, and builds its TLS contexts for clients and for other nodes.
 
-TLS between nodes is mutual: each node proves that it is one with a certificate signed by the nodes' own CA.
+TLS between nodes is mutual: each side proves that it is a node with a certificate signed by the nodes' own CA.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Certificates(NamedTuple):
     clients: ServerTls | None = None
     peers: PeerContexts | None = None
     expiries: Mapping[str, datetime] = {}
-    """Keyed by the setting that names the file."""
+    """The expiry time of each certificate file, keyed by the setting that names the file."""
     web: ssl.SSLContext | None = None
     """The context for browsers, which would prompt their users for a certificate if one were optional."""
 
@@ -117,7 +117,10 @@ def _chain(key: str, file: str) -> list[bytes]:
 
 
 def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
-    """Run a handshake with ourselves in memory. A real peer would only close the connection, without a reason."""
+    """Return why a TLS handshake with ourselves, run in memory, fails, or "" if it succeeds.
+
+    A real peer would only close the connection, without giving a reason.
+    """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     accepting, dialling = contexts
     dialling.check_hostname = host is not None
@@ -162,7 +165,8 @@ def binding_of(certificate: bytes) -> bytes:
 async def until_readable(transport: asyncio.Transport) -> None:
     """Pause a transport, and wait until its socket has input, which stays unread for a handshake. Raises OSError.
 
-    The wait needs a second descriptor. It is skipped if only the descriptors reserved for the shards are left.
+    The wait needs a second file descriptor. If the only free descriptors are those reserved for the shards' files, this
+    returns without waiting.
     """
     transport.pause_reading()
     loop = asyncio.get_running_loop()

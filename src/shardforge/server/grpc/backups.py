@@ -1,4 +1,8 @@
-"""Implements the gRPC calls for backups and restores, both complete ones and their steps. Superusers only."""
+"""Implements the gRPC calls for backups and restores. Only superusers may use them.
+
+With CreateBackup and RestoreBackup, the node does all the work. The other calls expose the single steps
+(`backup.cluster.Cluster`), for a command that accesses the backup destination itself.
+"""
 
 from __future__ import annotations
 

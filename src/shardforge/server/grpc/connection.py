@@ -1,8 +1,11 @@
 """Tracks a client's gRPC connection, and accounts for the memory that grpcio holds for its calls.
 
-That memory is charged to the connection's lobby ticket until the first call has logged in, and to the node's budget
-afterwards. If there is no room, the connection is closed. Flow control keeps a message out of memory until its handler
-reads it.
+The connection's bytes are forwarded to an in-process grpcio server (`gateway`). On the way, `frames` reports each call
+and the length of each message to this module.
+
+Until the first call has logged in, the memory is charged to the connection's `Ticket`, its share of the budget for
+unauthenticated connections (the *lobby*). Afterwards it is charged to the node's budget. If there is no room, the
+connection is closed. Flow control keeps a message out of memory until its handler reads it.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ class Stream:
         self.connection = connection
         self.number = number
         self.tag = secrets.token_hex(8)
-        """Unguessable, so that a client cannot impersonate another call."""
+        """The header value by which the handler finds this call. It is random, so that a client cannot forge it."""
         self.size = 0
         """The bytes charged to the connection for this call."""
         self.received = 0

@@ -1,4 +1,4 @@
-"""Implements the gRPC calls that run SQL. Each call logs in and gets its own session, possibly a reset idle one.
+"""Implements the gRPC calls that run SQL. Each call logs in and gets its own session, new or reset from a pool.
 
 Invariants: the result rows are complete, and within their size limit, before the transaction commits. An error that
 invites a retry means that nothing was committed. Otherwise the outcome is reported as unknown (40003), never guessed.

@@ -1,7 +1,8 @@
-"""Manages the private folder that holds grpcio's Unix socket.
+"""Manages the private folder that holds the Unix socket of the in-process grpcio server.
 
-grpcio can only listen on an address. Other users of the machine could reach a loopback port or an abstract socket,
-bypass the lobby, and fill the process's memory. They cannot enter this folder.
+grpcio cannot adopt an accepted connection, so `gateway` forwards connections to an address that grpcio listens on.
+Other users of the machine could reach a loopback port or an abstract socket directly, bypass the memory limit for
+unauthenticated connections, and fill the process's memory. They cannot enter this folder.
 
 All functions block, except `Alias.detach` and `Alias.close`.
 """
@@ -77,8 +78,8 @@ def connect(folder: Path) -> socket.socket:
 class Alias:
     """The path under which grpcio sees the socket in a folder.
 
-    When grpcio stops, it unlinks its socket on the event loop. On Linux, the path is detached from the folder before
-    that.
+    When grpcio stops, it unlinks its socket on the event loop, which would be blocking file I/O. So on Linux the path
+    goes through a descriptor in /proc, and `detach` disconnects it from the folder before grpcio stops.
     """
 
     def __init__(self, folder: Path) -> None:

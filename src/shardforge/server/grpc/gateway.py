@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 SUBJECT = "the socket of gRPC"
 CONNECTIONS_PART = 8
-"""Logged-in connections may use the memory limit divided by this number. Further ones stay in the lobby."""
+"""Logged-in connections may use the memory limit divided by this. Further ones keep counting as unauthenticated."""
 
 log = logging.getLogger("shardforge.grpc")
 
@@ -118,7 +118,7 @@ class Gateway:
         self._tasks.spawn(self._join(connection)).add_done_callback(ended)
 
     def note_login(self, connection: Connection) -> None:
-        """Record a call's login. Its connection leaves the lobby, unless too many are already logged in."""
+        """Record a call's login, and release its connection from the pre-login budget unless too many are logged in."""
         room = self.sessions.budget.limit // CONNECTIONS_PART // (TLS_BYTES + GRPC_BYTES)
         if len(self._logged_in) < max(room, self.sessions.config.sql.max_connections) and not connection.pipe.closed:
             self._logged_in.add(connection)

@@ -1,4 +1,7 @@
-"""Implements grpc.health.v1 for load balancers. A node is SERVING while it can run statements, not in a minority."""
+"""Implements grpc.health.v1 for load balancers.
+
+A node is SERVING while it can run statements, and NOT_SERVING while it is stopping or is cut off from the majority.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from shardforge.server.grpc.requests import read
 from shardforge.v1 import database_pb2 as pb
 
 PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
-"""The calls that are not audited. A backup or restore makes thousands of them, between two calls that are."""
+"""The calls that are not audited. A backup or restore makes thousands, and its first and last calls are audited."""
 _SHOWN: Final = frozenset(
     {
         "destination",

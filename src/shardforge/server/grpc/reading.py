@@ -1,4 +1,8 @@
-"""Reads the messages of a gRPC call. Anyone may send a short one, but a long one must fit the node's budget."""
+"""Reads the messages of a gRPC call.
+
+The length of a message is known before its bytes are read (`frames`). A short message is read from any caller. A long
+one is read only after the caller has logged in, and its memory is reserved in the node's budget.
+"""
 
 from __future__ import annotations
 

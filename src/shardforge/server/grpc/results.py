@@ -1,4 +1,8 @@
-"""Encodes a QueryResult in pieces, because serializing a large one as a message tree would be slow."""
+"""Encodes a QueryResult in pieces, because serializing a large one as a message tree would be slow.
+
+The pieces are the column description, batches of rows, and the command tag. Concatenated, they are a valid protobuf
+message. A `Sink` receives them, and either buffers or streams them.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Encodes rows as the `rows` field of a QueryResult, directly from the stored bytes if they are packed. PURE.
+"""Encodes rows as the `rows` field of a QueryResult. PURE.
 
-This module is written for mypyc. Source: protobuf's encoding, and `Row` and `Value` in `proto/database.proto`.
+If the rows are *packed*, which means still in their stored encoding, values are written directly from those bytes (see
+`row_cells`). This module is written for mypyc. Source: protobuf's encoding, and `Row` and `Value` in
+`proto/database.proto`.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class RowWriter:
     """Writes the rows of results with these types."""
 
     def __init__(self, types: list[int], settings: TypeSettings, *, writes_cells: bool) -> None:
-        """Without `writes_cells`, each value goes through its type's encoder, which is faster in the plain build."""
+        """Without `writes_cells`, each value goes through its type's encoder, which is faster when not compiled."""
         self._tags = bytes([_TAGS.get(oid, _STRING) for oid in types])
         writers = [
             CellWriter(oid if writes_cells and oid != oids.FLOAT4 else 0, oid in _TAGS, settings) for oid in types

@@ -1,6 +1,8 @@
-"""The gRPC server, which serves DatabaseService, health checks and reflection on the gateway's socket.
+"""The gRPC server, which serves DatabaseService, health checks and reflection on the socket that `gateway` forwards to.
 
-Every method is served as a stream, because grpcio then calls the handler before it receives the request.
+For each call, the handler finds the client's connection by the tag that the gateway added to the headers. It then
+authenticates the caller, reads the request, and runs it. Every method is served as a stream, because grpcio then calls
+the handler before it receives the request. So a long request can be refused before it takes any memory.
 """
 
 from __future__ import annotations
@@ -194,7 +196,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         await call.context.write(await self._sql.execute_transaction(*admitted))
 
     async def _get_cluster_status(self, call: Call) -> None:
-        """Only a superuser sees row keys in the status."""
+        """Send the status document. Row keys are removed from it unless the caller is a superuser."""
         is_superuser = await self._admit_observer(call)
         status = await self._cluster.status()
         shown = status if is_superuser else for_anybody(status)
@@ -323,7 +325,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return Caller(client, given, role, str(dict(call.metadata).get(TRACEPARENT, "")))
 
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
-        """Log in to any database. A long request names its database, but is read only after a successful login."""
+        """Authenticate the caller for any database that admits it, so that a long request may be read.
+
+        The request names the real database, but is not known yet. The caller logs in to that database afterwards.
+        """
         sessions, client = self._sessions, self._client(call)
         stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None
         instance = stale or await sessions.serving()

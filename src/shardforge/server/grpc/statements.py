@@ -39,7 +39,9 @@ class RevocableSink(Sink, Protocol):
 
 
 class RepetitionFailed(Exception):  # noqa: N818  # an outcome
-    """A statement failed on a rerun, because a transaction with the same commit key has already committed."""
+    """A statement failed because the transaction is a retry: one with the same idempotency key has already
+    committed.
+    """
 
 
 class Run:
@@ -56,7 +58,7 @@ class Run:
 
     @property
     def repeats(self) -> bool:
-        """Whether a transaction with the session's commit key has already committed."""
+        """Whether a transaction with the session's idempotency key (*commit key*) has already committed."""
         return self._session.has_repeated_key
 
     async def control(self, sql: str) -> None:
@@ -103,7 +105,7 @@ class Run:
             raise _no_transaction_control(own=own)
         check_parameter_count(prepared, len(given.values))
         params = decoded(given.values, self._kept.parameters.decoders(prepared.parameter_types, given.formats))
-        is_last = own and prepared.columns is None  # rows may still exceed the budget
+        is_last = own and prepared.columns is None  # rows might still exceed the size limit
         try:
             outcome = await run_undescribed(partial(session.run, is_last=is_last), prepared, params)
             if outcome.copy_in is not None or outcome.copy_out is not None:

@@ -35,7 +35,8 @@ class Unhandled:
     def take(self, tag: str) -> Stream | None:
         """Remove and return the call with this tag, for its handler.
 
-        The first calls of other connections behind it move up in the queue, which the lobby counts as progress.
+        The calls behind it move up in the queue. If such a call is the first of its connection, the connection's login
+        timeout (see `lobby`) restarts, because the wait is not the client's fault.
         """
         if tag not in self._streams:
             return None

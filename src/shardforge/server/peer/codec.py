@@ -56,7 +56,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The address of a dialling member, for a node that has lost its disk and therefore all addresses."""
     claim: int = 0
     run: str = ""
-    """`claim` and `run` distinguish two processes that have the same node id (`cluster.claims`)."""
+    """`claim` and `run` distinguish two processes that have the same node id (`cluster.claims`).
+
+    `claim` is a fencing number that rises when the id is taken over, and `run` is the random id of the process.
+    """
 
 
 def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:

@@ -1,6 +1,8 @@
 """A node's network endpoint, independent of the transport: its identity, its handlers, and who may call them.
 
-A *stranger* is a caller that presents no cluster id, such as a command or a node that wants to join.
+Nodes exchange one-way *frames* and request/response *calls*. Members of the cluster may call every method. A *stranger*
+is a caller that presents no cluster id, such as a command or a node that wants to join. It may call only the methods
+that are opened to strangers, whose handlers check its `standing`: how far it has authenticated.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ class Endpoint(Network):
         self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
         """Returns whether a caller without a key is nevertheless trusted as an operator."""
         self.callers: set[str] = set()
-        """The addresses of the first members, of any cluster, that have dialled this node."""
+        """The addresses of the first `CALLERS_MAX` nodes, of any cluster, that have dialled this node."""
         self.foreign_callers: dict[str, tuple[str, TrustLevel]] = {}
         """The cluster id and the standing of members of other clusters that have dialled this node, by address."""
         self.last_foreign_caller = ""
@@ -134,7 +136,9 @@ class Endpoint(Network):
         self.serve_strangers(method, handler, watch)
 
     def defer_trust(self, method: str, wait: Callable[[], Awaitable[None]]) -> None:
-        """Make an unknown caller of a method `wait` until this node can decide whether it trusts the caller."""
+        """Before an unauthenticated call of `method`, await `wait`, so that this node can decide whether to
+        trust it.
+        """
 
         async def trusts(transport: asyncio.BaseTransport) -> bool:
             await wait()

@@ -33,7 +33,7 @@ CALL_BYTES = 8 * 1024
 
 StrangerHandler = Callable[[TrustLevel, bytes], Awaitable[bytes]]
 OperatorWatch = Callable[[str, TrustLevel, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
-"""Wraps a call, given its method, the caller's standing and address, and the work. Returns the response."""
+"""Wraps a call, given its method, the caller's trust level and address, and the work. Returns the response."""
 
 log = logging.getLogger("shardforge.peer")
 
@@ -96,7 +96,7 @@ class Incoming(asyncio.Protocol):
         self._reader = FrameReader(HELLO_BYTES_MAX) if stranger else FrameReader()
         self._ticket = ticket
         self._is_anonymous = stranger and standing is TrustLevel.UNKNOWN
-        """Whether the caller is unauthenticated. It then stays in the lobby."""
+        """Whether the caller is unauthenticated. Its memory then stays charged to the pre-login budget (`lobby`)."""
         self._received = 0
         """The bytes received since the caller last had no call in progress."""
         self._waiting = 0
@@ -107,7 +107,7 @@ class Incoming(asyncio.Protocol):
         self._lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start serving. An authenticated caller leaves the lobby."""
+        """Start serving. An authenticated caller is released from the pre-login budget."""
         self.transport = cast("asyncio.Transport", transport)
         if self._is_anonymous:
             self._ticket.advance()
@@ -136,7 +136,7 @@ class Incoming(asyncio.Protocol):
             self._flush()
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
-        """For a large frame, the body is in `large_body` and not in the payload."""
+        """Deliver a frame or answer a call. For a large frame, the body is in `large_body` and not in the payload."""
         if self._is_anonymous and not self._ticket.hold(self._held()):
             raise NetworkError("too many calls from an unauthenticated caller", "53300")
         if kind == frames.CALL:

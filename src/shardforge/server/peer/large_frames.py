@@ -41,7 +41,7 @@ def join_large(
 
 def joined(header: bytes, payload: list[bytes]) -> Large:
     """Assemble a frame from pieces, copying its body once. Raises NetworkError if it was corrupted in transit."""
-    kind = frames.checked_kind(header, (piece for piece in payload))  # compiled code alone would hold the GIL
+    kind = frames.checked_kind(header, (piece for piece in payload))  # a generator lets other threads run
     first = b"".join(sliced.divided(payload, frames.BEFORE_BODY_BYTES_MAX)[0])
     start = frames.body_start(kind, first)
     return kind, first[:start], b"".join(sliced.divided(payload, start)[1])

@@ -3,10 +3,12 @@
 A node dials every node that it sends to, so there are up to two connections between two nodes, and only responses
 arrive on the one that we dialled. A node identifies itself in its first frame. A node of another cluster, or without a
 common protocol version, gets a refusal and is disconnected. Both sides prove that they are members, with certificates
-or with the cluster key. Only TLS protects the traffic after that.
+or with the cluster key. Only TLS protects the traffic after that. A *stranger* is a caller without a cluster id, such
+as a command.
 
-A node id belongs to one process: the one with the highest claim or, if two have the same claim, the one that we
-dialled.
+Two processes may present the same node id, for example after a data directory was copied. The id belongs to the one
+with the higher *claim*, a fencing number that rises with each takeover. If the claims are equal, it belongs to the
+process that we dialled.
 
 Calls follow the contract of `ports.Network`. A call whose handler responds synchronously costs about 6 to 15 µs of CPU
 time on both sides together, as long as several are in flight. It needs no task and no timer, and shares a write.
@@ -394,7 +396,7 @@ class PeerNetwork(Endpoint):
     # ---- callbacks from connections --------------------------------------------------------------
 
     def _take_returned(self, node: NodeId, frame: bytes) -> None:
-        if node in self._incoming:  # else it may lack the key; the requests that it answers are resent anyway
+        if node in self._incoming:  # else it may not have proved the key; its requests are resent anyway
             self.take_frame(node, frame)
 
     def _link_lost(self, link: Incoming) -> None:

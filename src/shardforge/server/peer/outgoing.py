@@ -67,7 +67,7 @@ class _Link(asyncio.Protocol):
             self.transport.abort()
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
-        """For a large frame, the body is in `large_body` and not in the payload."""
+        """Deliver a frame or a response. For a large frame, the body is in `large_body` and not in the payload."""
         if kind == frames.FRAME:
             self._peer.on_frame(self._peer.node, large_body or payload)
             return
@@ -142,7 +142,9 @@ class Peer:
         return self._link is not None and self._link.writable and not self._link.transport.is_closing()
 
     def progress(self) -> int:
-        """Update and return `moves`. A call can wait a long time behind a large one although the connection works."""
+        """Update and return `moves`, which shows that the connection works even while a call waits behind a
+        large one.
+        """
         link = self._link
         if link is not None:
             before, link.unsent = link.unsent, link.transport.get_write_buffer_size()

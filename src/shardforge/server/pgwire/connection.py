@@ -1,14 +1,19 @@
 """Handles one PostgreSQL client connection: it parses the input, runs statements in order, and writes the output.
 
-All messages of one read are parsed, run and answered together. The connection's *flow* (a coroutine, see `flow.py`)
-runs inline until it must wait for a lock, a disk or a slow reader, or has no message left, and only then writes.
-Messages that arrive meanwhile are queued. Reading pauses beyond `QUEUE_BYTES_MAX`, or sooner if memory is short.
+All messages of one read are parsed, run and answered together. A message takes one of three paths:
+
+1. The *fast path* answers it directly in `data_received`, if it needs no waiting.
+2. A statement that waits for a single shard call is *parked* (`Parked`), and continues from that call's callback. Its
+   message stays at the head of the queue.
+3. The connection's *flow*, a coroutine that is stepped without a task (`flow.py`), handles everything else, including a
+   parked statement that fails or is cancelled. It runs inline until it must wait for a lock, a disk or a slow reader,
+   or has no message left, and only then writes.
+
+Messages that arrive during a wait are queued. Reading pauses beyond `QUEUE_BYTES_MAX`, or sooner if memory is short.
 
 A long message is read only once its memory is reserved. If that fails, its bytes are discarded, and a `REFUSED` message
-with the error is queued instead. Before the login, all memory is charged to the connection's lobby ticket.
-
-A statement that waits for a single call is *parked* (`Parked`): it continues from a callback, without running the flow.
-Its message stays at the head of the queue. The flow takes over if the statement fails or is cancelled.
+with the error is queued instead. Before the login, all memory is charged to the connection's `ticket`, its share of the
+budget for unauthenticated connections.
 """
 
 from __future__ import annotations
@@ -84,6 +89,7 @@ class Connection(asyncio.Protocol):
         self.attempt: Attempt | None = None
         """The identity that the client claims."""
         self.is_kept = False
+        """Whether this is a pooled connection of the Python client (`kept.py`)."""
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
         self._reservation = Reservation(sessions.budget)
@@ -531,12 +537,12 @@ class Connection(asyncio.Protocol):
             self._flow.forget_cancel()
 
     def terminate(self, reason: QueryError | TransactionError) -> None:
-        """Terminate the session with an error. A running statement is cancelled, or first gets its commit's outcome."""
+        """Terminate the session with an error. A running statement is cancelled, but a commit finishes first."""
         self.cancel_reason = self.terminated = reason
         self._cancel()
 
     def drop(self, error: QueryError) -> None:
-        """Terminate a client that may not be reading. This is deferred until after the commit that notified it."""
+        """Terminate a client that may not be reading. This is deferred, because the caller may be inside a commit."""
         self.loop.call_soon(self.terminate, error)
         if self.transport is not None:
             self.loop.call_later(LAST_WORD_SECONDS, self.transport.abort)

@@ -1,5 +1,8 @@
 """Handles a client's messages after start-up: simple queries, the extended protocol, COPY, and errors.
 
+`try_answer` is the fast path, for messages that need no waiting. A statement that waits for one shard call is
+*parked*, and `resume` finishes it. The connection's coroutine (its *flow*) handles all other messages in `run`.
+
 Source: PostgreSQL 15, chapter 55.2. After an error in the extended protocol, messages are skipped until Sync.
 """
 
@@ -107,17 +110,17 @@ class Conversation:
         self._begun: Begun | None = None
         """The suspended handler of the first message that `try_answer` left unanswered, if it has started."""
         self.parked: Parked | None = None
-        """The statement of that message, if it is waiting for a single call. It continues without the flow."""
+        """The statement of the first unanswered message, if it is parked. It continues without the flow."""
         self.statements = 0
         """The number of statements started since ReadyForQuery, plus one if that was in a transaction block."""
         self._asked = b""
         """The body of the last Query or Execute."""
         self._answers_from = self._answers_end = 0
-        """The range of output positions that holds its responses."""
+        """The range of output positions that holds the responses to `_asked`."""
         self._series: RowLocks | None = None
         """The locks acquired in advance for a batch of executions. The flow handles all messages of that batch."""
         self._series_messages = 0
-        """The number of those messages that remain."""
+        """The number of messages that remain in that batch."""
 
     # ------------------------------------------------------------ the loop
 
@@ -156,7 +159,6 @@ class Conversation:
                 raise shutdown_error()
 
     async def _pause(self) -> None:
-        """Pause between two messages, to wait for a slow client or to let other work run."""
         self.pauses = True
         if not self.output.writable:
             self._end_series()
@@ -172,7 +174,6 @@ class Conversation:
         return self._begun is not None or self.parked is not None or self._simple.is_begun
 
     def _greet(self) -> None:
-        """Send AuthenticationOk, the reported parameters, the cancel key and ReadyForQuery."""
         session, output = self.session, self.output
         output.add(backend.AUTHENTICATION_OK)
         report_all(output, session.settings, self._connection.transport)
@@ -214,7 +215,7 @@ class Conversation:
         return len(messages)
 
     def _try_message(self, kind: int, body: bytes, sync_follows: bool) -> bool:
-        """Answer a message immediately. Returns False if it would have to wait. See `is_half_done`."""
+        """Try to answer a message without waiting. If this returns False, the message may be `is_half_done`."""
         if kind == BIND:
             return self._extended.try_bind(body)
         if kind == EXECUTE:
@@ -434,7 +435,7 @@ class Conversation:
         self._asked, self._answers_from, self._answers_end = body, position, UNDER_WAY
 
     def _take_back(self, kind: int) -> bool:
-        """Withdraw the responses to a transaction's only statement after it, or the Sync after it, has failed."""
+        """Withdraw the unsent responses to a transaction's only statement, for a retry. Returns False if too late."""
         if self.statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
             return False
         if self._answers_end != UNDER_WAY and (kind != SYNC or self._answers_end != self.output.position()):
@@ -460,7 +461,6 @@ class Conversation:
             self._connection.interrupt(reason)
 
     def _start_timer(self) -> None:
-        """Start the statement timeout, and cancel the idle timeout."""
         self.timer.start(self.session.settings.statement_timeout_ms)
         if self._timeout is not None:
             self._timeout.cancel()

@@ -17,7 +17,7 @@ WRITES_AT_ONCE: Final = 8
 
 
 class Delivery:
-    """The `Receiver` of one connection."""
+    """Delivers one connection's notifications and notices. The session's channels call it as their `Receiver`."""
 
     def __init__(
         self, session: SessionState, output: Output, log: StatementLog, hang_up: Callable[[QueryError], None]

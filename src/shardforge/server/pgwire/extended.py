@@ -1,5 +1,8 @@
 """Implements the extended query protocol: prepared statements, portals, and the work between two Syncs.
 
+The `try_` methods are the fast path: they never wait, and return False or None if the corresponding coroutine has to do
+the work.
+
 Named portals and the cursors of DECLARE are the same kind of object and share a namespace, so FETCH, MOVE, CLOSE,
 Execute and Describe accept either. `Session.cursors` holds them, and closes them when their transaction ends.
 
@@ -138,7 +141,7 @@ class Extended:
     empty: set[str] = field(default_factory=set)
     """Names of statements prepared from an empty text."""
     portals: dict[str, Portal] = field(default_factory=dict)
-    """A named portal is valid only as long as the session has its cursor."""
+    """The portals by name. A named one is valid only as long as the session has its cursor."""
     templates: dict[bytes, Template] = field(default_factory=dict)
     """The templates, keyed by the Bind message without its values (`frontend.split_bind`)."""
 
@@ -372,7 +375,11 @@ class Extended:
         return True
 
     def _try_add(self, portal: Portal, prepared: Prepared, rows: Sequence[Row]) -> None:
-        """Queue the rows of `try_send`. If that fails or is slow, a query may be rerun, but a write must not be."""
+        """Queue the rows of `try_send`.
+
+        If that fails or is too slow, a query is simply rerun on the general path. A write must not run twice, so its
+        rows are encoded without interruption, and an error is saved for `execute`.
+        """
         assert prepared.columns is not None, "rows have columns"
         if prepared.kind == "select":
             self.output.add_rows(rows, self._shape(portal, prepared.columns))
@@ -394,7 +401,7 @@ class Extended:
     async def execute(self, name: str, rows_max: int, outcome: Outcome | None) -> Outcome | None:
         """Run a portal, or fetch its next rows. For a COPY, returns the outcome for the connection to run.
 
-        `outcome` is given if the statement was parked and has already run.
+        `outcome` is given if the statement has already run on the fast path, where it had to wait for a shard call.
         """
         portal, output, session = self.portal(name), self.output, self.session
         prepared = portal.prepared

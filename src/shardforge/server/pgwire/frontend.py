@@ -55,7 +55,7 @@ REFUSED_PARSE: Final = 258
 """The pseudo-types that replace a discarded message. After `REFUSED_QUERY` the client expects ReadyForQuery."""
 REFUSED_AS: Final = {QUERY: REFUSED_QUERY, FUNCTION_CALL: REFUSED_QUERY, SYNC: REFUSED_QUERY, PARSE: REFUSED_PARSE}
 _DISCARDABLE: Final = (QUERY, PARSE, BIND, FUNCTION_CALL, COPY_DATA)
-"""An oversized message of any other type means that protocol synchronization is lost."""
+"""The types of message that can be discarded if oversized. For other types, protocol synchronization is lost."""
 
 UNNAMED_PORTAL: Final = b"P\0"
 """The most common body of Describe."""
@@ -96,7 +96,7 @@ _ENDING_BYTES_MAX: Final = max(map(len, _ENDINGS))
 
 
 def _uint32(data: bytes, at: int) -> int:
-    """Raises IndexError past the end."""
+    """Read a big-endian unsigned integer. Raises IndexError past the end."""
     return i64(read_i32_be(data, at)) & 0xFFFF_FFFF
 
 
@@ -121,9 +121,10 @@ class MessageReader:
         """Until authentication begins, packets have no type byte, must be small, and are returned one at a time."""
         self.body_bytes_max = STARTUP_BYTES_MAX
         self.joins_copy_data = True
-        """Whether to join CopyData messages.
+        """Whether to join consecutive CopyData messages.
 
-        COPY data is a stream that clients split per row. Replication messages are not.
+        That is right for COPY, whose data is one stream, but not for replication, where each message has its own
+        meaning.
         """
 
     def feed(self, data: bytes) -> list[Message]:

@@ -1,8 +1,9 @@
 """Supports the Python client's pooled (*kept*) connections, on which each call must appear to have its own session.
 
-A call lasts from a Parse to the next ReadyForQuery outside a transaction block. Only the node knows what state a
-statement has left in the session, so it reports that in the call's last response, and the client needs no round trip to
-clean up. `encoding/kept.py` defines the protocol extensions.
+A *call* lasts from a Parse to the next ReadyForQuery outside a transaction block. `begin` refuses the call if the role,
+the database or the configuration has changed since the login. `end` checks whether the call has left any state in the
+session, which only the node can know. It reports in the call's last response whether the connection is reusable, so the
+client needs no round trip to clean up. `encoding/kept.py` defines the protocol extensions.
 
 Invariants: a call runs only if a new login would give it the same session. No error invites a retry once the call may
 have committed something.
@@ -44,7 +45,10 @@ class PooledCalls:
         """Whether the session has changed its settings, as of `_settings_version`."""
         self._is_retired = False
         self._is_reported_reusable: bool | None = None
-        """The last reported value. The login always reports one, because the client refuses a server that does not."""
+        """The reusability that was last reported.
+
+        The login always reports it, or the client would refuse the server.
+        """
         self._result_bytes = 0
         self._is_in_call = False
 
@@ -109,14 +113,17 @@ class PooledCalls:
             raise unsupported("a client_encoding other than UTF8 in a call")
 
     async def check_repetition(self, error: DatabaseError) -> None:
-        """Raise 01S00 if a failed statement has already committed, and 22023 if its key is another transaction's."""
+        """Check whether a statement failed because its transaction's idempotency key has already committed.
+
+        If so, raises 01S00 for a retry of that transaction, and 22023 if the key belongs to a different one.
+        """
         if await is_failed_repetition(self._session, error):
             raise QueryError("the transaction was committed before", COMMITTED_BEFORE) from error
 
     def error_response(self, error: DatabaseError, severity: str) -> bytes:
         """Encode the ErrorResponse, with the fields that the client needs to decide on a retry."""
         session = self._session
-        # A new session may get newer data, or a node that is serving.
+        # Make the retry use a new session, which may get newer data or a node that is serving.
         self._is_retired |= session.instance.is_stale and error.is_retryable
         error = reported_error(session, error)
         family = next(one for one in type(error).__mro__ if DatabaseError in (one, one.__base__))

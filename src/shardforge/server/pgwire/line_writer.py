@@ -1,7 +1,7 @@
-"""Encodes rows as the CopyData messages of a text or CSV COPY TO, directly from packed rows if possible. PURE.
+"""Encodes rows as the CopyData messages of a text or CSV COPY TO, directly from their stored bytes if possible. PURE.
 
-This module is written for mypyc, and for UTF-8. Its counterpart is `TextOut.lines`, which the plain build uses for all
-rows, and the compiled build for large rows and other encodings.
+This module is written for mypyc, and for UTF-8. Its counterpart is `TextOut.lines`, which the uncompiled build uses for
+all rows, and the compiled build for large rows and other encodings.
 
 Invariant: both write the same bytes.
 """

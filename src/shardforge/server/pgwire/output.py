@@ -1,8 +1,8 @@
 """Buffers a connection's output messages until there is a reason to write them.
 
-A Sync, a Flush, an error or a notice makes everything before it *due*. Due output is written when the client's messages
-have been answered, or have to wait. As in PostgreSQL, other output is written only once it becomes due, or when the
-buffer has grown large.
+A Sync, a Flush, an error or a notice makes all output before it *due*. Due output is written once all of the client's
+messages have been answered, or when a statement has to wait. As in PostgreSQL, output that is not due is written only
+if the buffer has grown large. Until then it can be withdrawn, for example to retry a statement.
 """
 
 from __future__ import annotations

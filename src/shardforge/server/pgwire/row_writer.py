@@ -1,7 +1,7 @@
 """Encodes rows as DataRow messages, directly from the stored bytes if they are packed (`storage.rows.packing`).
 
-This module is PURE, and written for mypyc. Its counterpart is `backend.data_rows`, which the plain build uses for all
-rows, and the compiled build for large rows.
+This module is PURE, and written for mypyc. Its counterpart is `backend.data_rows`, which the uncompiled build uses for
+all rows, and the compiled build for large rows.
 
 Invariant: both write the same bytes.
 """

@@ -19,7 +19,7 @@ from shardforge.storage.rows.packing import packing_of
 from shardforge.telemetry.counters import COMPILED
 
 _STYLED: Final = frozenset({17, 1001, 700, 701, 1021, 1022, 1082, 1114, 1184, 1115, 1182, 1185, *range(3908, 3914)})
-"""bytea, floats, dates and timestamps, with their arrays and ranges.
+"""The types whose text format depends on settings: bytea, floats, dates and timestamps, with arrays and ranges.
 
 The Python client parses only their default text formats exactly.
 """
@@ -41,7 +41,7 @@ class Shape:
         self.columns = columns
         self.encoders = encoders
         self.writer = writer
-        """None in the plain build."""
+        """The writer for the compiled build. None in the uncompiled build."""
         self.description = description
         """The RowDescription message."""
         self.version = version

@@ -1,4 +1,8 @@
-"""Finds a batch (*series*) of executions of one statement, as drivers send for `executemany`."""
+"""Finds a batch (*series*) of executions of one statement, as drivers send for `executemany`.
+
+When an INSERT starts, the conversation looks ahead through the queued Bind and Execute messages, so that it can lock
+the keys of the whole batch at once.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Implements the simple query protocol: the statements of a Query message, and their implicit commit.
 
-A query that is in the plan cache runs as far as possible without a coroutine, and `finish` continues from there.
+`try_answer` is the fast path. It runs a query that is in the plan cache as far as possible without a coroutine. If the
+statement or its commit waits for a single shard call, it is *parked*, and `try_go_on` continues after the call. In all
+other cases the connection's coroutine (its *flow*) calls `finish`, which continues from the stage that was reached.
+
 Source: PostgreSQL 15, chapter 55.2.2.
 """
 

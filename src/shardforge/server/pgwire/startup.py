@@ -35,7 +35,7 @@ LONG_SECRET_BYTES = 32
 
 async def greet(connection: Connection) -> Greeting | None:
     """Run the start-up phase. Returns None for a cancel request. Raises DatabaseError or Closed."""
-    # Each may be requested only once. Otherwise a client that never reads could pile up responses.
+    # SSL and GSS encryption may each be requested only once, or a client that never reads could pile up responses.
     offers = {frontend.SSL_REQUEST, frontend.GSSENC_REQUEST}
     while True:
         _, body = await connection.next_message()
@@ -117,9 +117,10 @@ def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) ->
 
 
 async def _ask_for_secret(connection: Connection, attempt: Attempt) -> None:
-    """Ask for the secret in cleartext.
+    """Ask for the node's secret in cleartext, and check it.
 
-    A private node listens only on loopback, where SCRAM would protect nothing and would cost each test milliseconds.
+    Only a private node, which is embedded in a program, has a secret. It listens only on loopback, where SCRAM would
+    protect nothing and would cost each test milliseconds.
     """
     connection.write(backend.authentication(CLEARTEXT_PASSWORD, b""))
     given = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")

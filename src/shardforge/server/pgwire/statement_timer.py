@@ -30,9 +30,7 @@ class StatementTimer:
             self._timer = self._loop.call_at(self._begun + milliseconds / 1000, self._interrupt, reason)
 
     def stop(self, *, goes_on: bool = False) -> None:
-        """Stop the timer. With `goes_on`, the next message belongs to the same statement, so the time used carries
-        over.
-        """
+        """Stop the timer. With `goes_on`, the time used carries over to the statement's next message."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

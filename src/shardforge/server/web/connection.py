@@ -1,6 +1,7 @@
-"""Charges an HTTP connection's buffers to its lobby ticket.
+"""Charges an HTTP connection's buffers to the memory budget for unauthenticated connections (the *lobby*).
 
-The connection never leaves the lobby, because HTTP authenticates requests and not connections.
+A `Ticket` is the connection's share of that budget. It is held until the connection closes, because HTTP authenticates
+requests and not connections.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ Series = dict[str, list[float | None]]
 
 
 class Readings:
-    """The last hour's samples of other processes. They are cached here so that a process's history outlives it."""
+    """The last hour's samples of other processes. They are cached here, so that they remain after a process exits."""
 
     def __init__(self) -> None:
         self._by_node: dict[NodeId, list[Sample]] = {}

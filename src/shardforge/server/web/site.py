@@ -149,11 +149,14 @@ class Site:
         return asyncio.get_running_loop().time() - self._probed_at < WATCHED_SECONDS
 
     async def _live(self, _: web.Request) -> web.Response:
-        """Liveness only requires a responsive event loop, because a restart would not help a partitioned node."""
+        """Report that the event loop responds.
+
+        Nothing else is checked, as a restart would not help a partitioned node.
+        """
         return web.Response(text="live\n")
 
     async def _ready(self, request: web.Request) -> web.Response:
-        """With `?safe`, which the Helm chart uses, this is equivalent to `/safez`."""
+        """Report whether the node is ready. With `?safe`, which the Helm chart uses, this is equivalent to `/safez`."""
         return await self._safe(request) if "safe" in request.query else self._readiness()
 
     def _readiness(self) -> web.Response:
@@ -248,7 +251,7 @@ class Site:
 
 @web.middleware
 async def _charged(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Charge the connection for the response instead of the request."""
+    """Run the handler, then charge the connection's memory budget for the response instead of the request."""
     connection, size = connection_of(request), 0
     connection.ticket.advance()
     try:

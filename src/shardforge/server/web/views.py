@@ -43,7 +43,7 @@ _NO_EXAMPLE: Final = (
     " or it ran on a node that is currently unreachable."
 )
 _RESERVED: Final = ("program", "caches")
-"""These memory consumers report their allowance, regardless of their actual usage."""
+"""The memory consumers that report their fixed allowance instead of their actual usage."""
 _SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
 
 
@@ -173,7 +173,7 @@ class Views:
         return await self._as(visitor, send)
 
     async def backups(self, visitor: Visitor) -> list[Json]:
-        """Return the last backups to each destination for which the cluster still has protected timestamps."""
+        """Return the times of the last backups to each destination that the cluster still has a record of."""
         store = visitor.instance.store
         if not visitor.role.superuser:
             raise QueryError("only superusers see backups", "42501")
