@@ -6,7 +6,7 @@
     slots       acquires and advances slots for a session, and limits how far they can fall behind
     sender      runs one stream, with its keepalives and the consumer's confirmations
     decoder     turns a change feed over the published tables and the catalog into whole transactions
-    eras        provides the catalog and the published tables as of a commit
+    eras        provides the catalog and the published tables as of each commit
     order       orders the changes within a transaction so that a subscriber can apply them
     tables      builds the messages for the rows of one table
     pgoutput    encodes and decodes the messages; `sql.subscriptions` uses it too

@@ -1,16 +1,19 @@
 """Decodes the commits of a database into pgoutput messages, as whole transactions in timestamp order.
 
-A single change feed covers the published tables, their journal and the catalog. The decoder therefore has the catalog
-as of each commit, and decodes old rows with the definitions they had then. The feed delivers *hints*, each the
-timestamp and key of a committed row. The *journal* records what row versions cannot show, such as the intermediate
-changes (*steps*) of a row within a transaction.
+There is no WAL to read. Instead, a single change feed covers the published tables, their journal and the catalog. The
+feed delivers *hints*, each the timestamp and key of a committed row. The *journal* records what row versions cannot
+show, such as the intermediate changes (*steps*) of a row within a transaction. An *era* is the catalog between two DDL
+commits, so old rows are decoded with the definitions that they had then.
+
+For each commit, the decoder applies its catalog changes to get the next era, reads the old and new version of each
+hinted row, and merges these with the journal's steps in an order that a subscriber can apply (`order`).
 
 A *storage* is the key space that holds a table's rows, like a relfilenode. When the set of published storages changes,
 the feed switches to the new set. Storages that a transaction creates are not in the feed yet, so their changes are sent
 after the others (`replacements`).
 
-A commit's position is its timestamp minus one, and its end position is the timestamp. Commits that share a timestamp
-are sent as one transaction.
+Positions (LSNs) are derived from timestamps. A commit's position is its timestamp minus one, and its end position is
+the timestamp. Commits that share a timestamp are sent as one transaction.
 
 Invariant: the changes of a transaction, and their order, depend only on stored data.
 """
@@ -84,8 +87,10 @@ class Decoder:
         They are still decoded, because later row positions depend on counting their rows.
         """
         self._is_start_checked = asked <= slot.confirmed
-        """Whether `_start` is known not to be a row's position plus its size, a sum that can exceed the row's
-        commit.
+        """Whether `_start` has been checked by `_check_start`, or needs no check.
+
+        Some consumers resume at a row's position plus its size. That sum can exceed the position of the row's commit,
+        so starting there would skip changes.
         """
         self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock = session.coordinator, session.instance.clock
@@ -123,7 +128,7 @@ class Decoder:
     def sent(self) -> Timestamp:
         """The position up to which the consumer has everything, once it has received all batches so far.
 
-        PeerDB resumes at a keepalive's position plus one, so that position must already be decoded too.
+        It stays one behind the decoded position, because PeerDB resumes at a keepalive's position plus one.
         """
         if not self._is_start_checked:
             return self._slot.confirmed
@@ -149,7 +154,10 @@ class Decoder:
             await self._check_start()
 
     async def _check_start(self) -> None:
-        """Rewind if the consumer resumed at the end of a large row. Everything up to `_start` must be decoded."""
+        """Rewind if the consumer's start position turns out to be a large row's position plus its size.
+
+        Call this once everything up to `_start` is decoded.
+        """
         slot, positions = self._slot, self.positions
         start = max(slot.confirmed, Timestamp(positions.meant_by(self._start)))
         if start < self._start != positions.last_commit:
@@ -218,7 +226,7 @@ class Decoder:
         unnoted = [table for table in tables if not replacements.has(table.id)]
         refilled = [new.sent(table.id) for table in unnoted if _is_refilled(before[table.id], table)]
         left_out: set[int] = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
-        # Without a journal entry, the rows of a previous storage can have layouts that are in neither catalog.
+        # Without a journal entry, rows of a previous storage may be encoded in a layout that neither era's catalog has.
         left_out |= replacements.unpublished
         journaled = followed.copy()
         for oid in new.changed if redefined else ():
@@ -258,7 +266,10 @@ class Decoder:
         changes: Callable[[], Portions[tuple[SentTable, Change]]],
         entries: Callable[[], Portions[Noted]],
     ) -> AsyncIterator[None]:
-        """Send a transaction's rows, yielding after each chunk. Both arguments are called once per pass."""
+        """Send a transaction's rows, yielding after each chunk.
+
+        `changes` produces the net row changes, and `entries` the journal entries. Both are called again for each pass.
+        """
 
         async def net(part: Callable[[bytes, bytes | None, bytes | None], Versions]) -> AsyncIterator[None]:
             for send in Order(self._send).passes():

@@ -1,6 +1,9 @@
 """Tracks the catalog and the published tables for each *era*, the interval between two catalog changes.
 
-The first era rewinds the process's own catalog to the slot's position. Each later era reads only what has changed.
+`decoder` uses eras to decode each commit with the definitions of that time. For the first era, it rewinds the process's
+own catalog to the replication slot's position. Each later era is derived from the previous one and the catalog changes.
+
+A *storage* is the key space that holds a table's rows. The *journal* records changes that row versions cannot show.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ type FormOf = Callable[[CatalogSnapshot], Format]
 
 
 class Spans:
-    """The `Keys` that a feed covers: the rows of some tables, and optionally the catalog and the journal."""
+    """The key spans that a change feed covers: the rows of some tables, and optionally the catalog and the journal."""
 
     def __init__(self, tables: Collection[Table], *more: Bounds) -> None:
         self._spans = {*more, *(span for table in tables for span in IndexSpace(table, table.indexes[0]).whole())}
@@ -43,7 +46,7 @@ class Spans:
         return None if self._only is None else self._only.onward()
 
     def owner_filter(self) -> bytes:
-        """Return the equivalent filter for a scan on another node."""
+        """Return the filter with which a scan on another node skips the keys of other tables."""
         return b"" if self._only is None else self._only.owner_filter()
 
     def whole(self) -> list[Bounds]:
@@ -114,8 +117,8 @@ class Era:
     def sent(self, oid: int, later: Table | None = None) -> SentTable:
         """Return the `SentTable` that builds a published table's messages.
 
-        `later` is the table's definition after it left the publications. Its rows can then use that definition's
-        layouts too.
+        `later` is the table's definition after it left the publications. If it is given, rows that were written in one
+        of its row layouts can be decoded too.
         """
         table = self.tables[oid]
         known = oid, len((later or table).layouts)

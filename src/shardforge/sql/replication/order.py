@@ -1,8 +1,14 @@
 """Orders the changes of a transaction so that a subscriber that checks unique keys row by row can apply them.
 
-A feed provides only the net change of each row. Deletes are sent first and inserts last. Between them come the *steps*,
-the individual changes recorded in the journal (`sql.catalog.replication.journal`), in their original order. Emitted
-messages follow all of this, interleaved with the *late* steps, which were made after a message.
+A change feed provides only the net change of each row. Where the order matters, the transaction also records its
+individual changes, called *steps*, in a journal (`sql.catalog.replication.journal`). The changes are sent as follows:
+
+1. The net deletes and updates, which may free unique values.
+2. The steps, in their original order.
+3. The net inserts.
+4. The messages of pg_logical_emit_message, interleaved with the *late* steps, which were made after such a message.
+
+`Order` sorts net changes, and `Replay` interleaves them with the steps.
 
 An update of a unique value is normally recorded as a step, unless the cluster version or the publication is newer than
 the update. In that case, an update that frees a value which another update takes is sent as a delete and a later

@@ -1,8 +1,9 @@
 """Pauses a subscription at a source position, so that a client can take matching snapshots on both sides.
 
-A pause is held in the worker's memory and expires, so a client that dies leaves nothing behind. It is lost if the
-controller changes, so the client checks again after taking its snapshot. The stored position never decreases, so a
-subscription that was at the same position before and after the snapshot was there throughout.
+A pause is held in the memory of the subscription's worker and expires, so a client that dies leaves nothing behind. The
+worker runs on the controller, so the pause is lost if another node becomes the controller. The client therefore checks
+again after taking its snapshot. The stored position never decreases, so a subscription that was at the same position
+before and after the snapshot was there throughout.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ LEASE_NS: Final = 10_000_000_000
 
 
 async def _pause(instance: Instance, asked: tuple[int, int, int]) -> int:
-    """Pause the worker in this process. Returns the position before which it has applied everything, or 0 if none."""
+    """Pause the worker if it runs in this process.
+
+    Returns the position before which it has applied everything, or 0 if it does not run here.
+    """
     subscription, position, lease_ns = asked
     attempts, receiving = instance.attempts.get(subscription), instance.receiving.get(subscription)
     if attempts is None:

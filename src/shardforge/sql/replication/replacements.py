@@ -1,6 +1,12 @@
 """Reconstructs from the journal how a transaction replaced the storages of its tables.
 
-A storage is the key space that holds a table's rows. TRUNCATE, a bulk load and a rewrite each give a table a new one.
+A *storage* is the key space that holds a table's rows. TRUNCATE, a bulk load and a rewrite each give a table a new one.
+The *journal* is a log that the transaction writes for logical replication. It records those statements, the definitions
+between them, and individual row changes (*steps*). An *era* is the catalog at one point, and a `Hint` is the timestamp
+and key of a row, which here serves as a position in the journal.
+
+`decoder` passes a commit's journal to `read`, and then gets the statements from `in_order`. For each one it sends the
+changes in the replaced storages, and then any TRUNCATE.
 """
 
 from __future__ import annotations
@@ -101,7 +107,7 @@ class Replacements:
     def _is_transient(self, oid: int) -> bool:
         """Whether the transaction both created and dropped a table.
 
-        Subscribers lack it, so its rows would stop them.
+        Subscribers do not have such a table, so sending its rows would make them fail.
         """
         return self._old.catalog.table_by_id(oid) is None and self._new.catalog.table_by_id(oid) is None
 

@@ -1,8 +1,10 @@
 """Manages replication slots: their use by sessions, and their maintenance by the controller.
 
-A slot's row records the session that acquired it last. That session's process is asked whether it still holds the slot,
-so a slot is free as soon as its node is lost. If an unresponsive node keeps streaming, it stops at its next
-confirmation.
+A slot is a metadata row, which records the session that acquired it last. To find out whether the slot is in use, that
+session's process is asked whether it still holds it. So a slot is free as soon as its node is lost. If an unresponsive
+node keeps streaming, it stops at its next confirmation.
+
+The controller periodically invalidates slots that lag too far, and drops those whose session or database is gone.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ async def _is_used(instance: Instance, slot: Slot) -> bool:
 
 
 def _refuse_electric(name: str) -> None:
-    """Reject Electric, which would silently miss changes. It can be recognized only by its slot name."""
+    """Reject the Electric sync service, which would silently miss changes. Only its slot name identifies it."""
     if name.startswith("electric_slot_"):
         hint = "It compares snapshots with the xids of the stream, which are numbered differently in ShardForge."
         raise unsupported("a slot for Electric", hint=hint)
@@ -133,7 +135,11 @@ class SessionSlots:
             del self._session.sending[slot.name]
 
     async def confirm(self, name: str, confirmed: Timestamp, positions: Positions, decoded: Timestamp) -> Slot:
-        """Advance a slot to `confirmed`. Its changes have been counted up to `decoded`. Raises: 55006, 55000."""
+        """Advance a slot to `confirmed`. Raises: 55006, 55000.
+
+        `positions` has numbered the rows up to `decoded`. It determines from where decoding must restart to give the
+        rows the same positions again.
+        """
         kept, numbering = positions.restart(confirmed, decoded)
 
         def moved(slot: Slot) -> Slot:

@@ -30,7 +30,10 @@ CALLS_MAY_YIELD = True  # its callees can be preempted, because its state belong
 type Row = tuple[Any, ...]
 
 OPAQUE: Final = b"?"
-"""The prefix of a placeholder for a unique key that is not computed. Any other update might take such a key."""
+"""The prefix of a placeholder for a unique key that is not computed, because its index runs user-defined code.
+
+The real key is unknown, so it is assumed to conflict with any other update.
+"""
 
 
 class Format(NamedTuple):

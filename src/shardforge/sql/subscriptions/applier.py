@@ -1,5 +1,9 @@
 """Applies a subscription's change stream. Source transactions are batched into one local commit, and never split.
 
+A local transaction first locks the row with the subscription's position. It gathers the changes of each table in a
+`Target`, flushes them as SQL statements, and commits them together with the new position. That position is then
+reported to the source.
+
 When a batch fails, the error does not identify the change that caused it. The worker therefore requests the same
 transactions again and applies them in *careful* mode: one change at a time, with a commit after each transaction.
 """
@@ -184,9 +188,7 @@ class Applier:
             await self._truncate(*pgoutput.read_truncate(message))
 
     async def _lock(self, oid: int) -> None:
-        """Lock a relation's table before reading its definition, and discard a target that DDL invalidated
-        (rule R12).
-        """
+        """Lock a relation's local table, and then discard its cached target if DDL has changed it (rule R12)."""
         session, relation, target = self._session, self._relations[oid], self._targets.get(oid)
         table = None
         if session.catalog.schema_by_name(relation.schema):  # a skipped transaction needs no table
@@ -210,7 +212,7 @@ class Applier:
         return target
 
     def _needs_transaction(self, table: Table) -> bool:
-        """Whether a table is subscribed, and its copy lacks this transaction. It then lacks all later ones too."""
+        """Whether a table is subscribed, and its initial copy predates this transaction and hence all later ones."""
         return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
 
     async def _apply_alone(self, change: pgoutput.RowChange) -> None:

@@ -1,6 +1,8 @@
-"""Does the extra work for the subscription that `shardforge migrate` creates.
+"""Does the extra work for the subscription with which `shardforge migrate` moves a PostgreSQL database here.
 
-The subscription's worker does this work, because the command is not running for most of a migration.
+A migration has a second replication slot on the source, the *comparison slot*, which retains the changes made since the
+two databases were compared. It ends with a *cutover*, in which clients switch to this cluster. The subscription's
+worker does the work in this module, because the command is not running for most of a migration.
 """
 
 from __future__ import annotations

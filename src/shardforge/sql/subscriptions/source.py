@@ -102,9 +102,7 @@ class Source:
         return [name for name in self._subscription.publications if [name] not in rows]
 
     async def tables(self) -> list[Name]:
-        """Return the schemas and names of the published tables, omitting partitions whose ancestor is also
-        published.
-        """
+        """Return the published tables as (schema, name), omitting partitions whose ancestor is published too."""
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
@@ -127,7 +125,7 @@ class Source:
     async def has_past_catalogs(self) -> bool:
         """Whether the source's transactions see the catalog as of their snapshot.
 
-        ShardForge's see the latest catalog.
+        That is true of PostgreSQL. If the source is ShardForge, they see the latest catalog.
         """
         return "ShardForge" not in str(await self.upstream.rows("SHOW server_version"))
 

@@ -1,7 +1,9 @@
-"""Runs a worker on the controller for each enabled subscription. It copies new tables and then applies changes.
+"""Runs a worker on the cluster's controller for each enabled subscription.
 
-A change that violates a constraint is a conflict, and disables the subscription until an operator resolves it. After
-any other error the worker retries from the stored position, so it recovers automatically from a failure of either side.
+A worker first copies the tables that are new to the subscription (`first_copy`), and then applies the change stream
+(`applier`). A change that violates a constraint is a *conflict*, and disables the subscription until an operator
+resolves it. After any other error the worker retries from the stored position, so it recovers automatically from a
+failure of either side.
 """
 
 from __future__ import annotations
