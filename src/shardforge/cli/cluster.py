@@ -28,7 +28,7 @@ from shardforge.cluster.names import resolve
 from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
-    help="Inspect a running cluster, remove nodes, and manage the cluster key.",
+    help="Inspect a running cluster, remove nodes, and manage the secret key that nodes need to join.",
     no_args_is_help=True,
 )
 

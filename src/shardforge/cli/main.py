@@ -221,7 +221,7 @@ def _as_toml(settings: Config) -> str:
 
 @app.command()
 def version() -> None:
-    """Print the version, and whether this is the compiled build."""
+    """Print the version, and whether ShardForge is compiled or runs as plain Python."""
     form = ", compiled" if COMPILED else ""
     typer.echo(f"shardforge {__version__} (Python {sys.version.split()[0]}{form})")
 

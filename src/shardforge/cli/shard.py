@@ -13,7 +13,7 @@ from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
-    help="Split, merge and move shards manually.",
+    help="Split, merge and move shards (the ranges into which data is divided) manually.",
     no_args_is_help=True,
 )
 
