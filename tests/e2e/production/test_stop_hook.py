@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import itertools
 import json
 import socket
@@ -16,11 +17,13 @@ from tests.paths import ROOT
 
 pytestmark = pytest.mark.e2e
 
+SOURCE = (ROOT / "deploy/helm/shardforge/files/pre_stop.py").read_text()
+
 
 @pytest.fixture
 def hook() -> ModuleType:
-    module, source = ModuleType("pre_stop"), (ROOT / "deploy/helm/shardforge/files/pre_stop.py").read_text()
-    exec(source, vars(module))  # an import would leave a cache in the chart
+    module = ModuleType("pre_stop")
+    exec(SOURCE, vars(module))  # an import would leave a cache in the chart
     module.LOOK_SECONDS = 0.01
     return module
 
@@ -70,3 +73,8 @@ def test_a_node_that_hangs_may_stop_after_a_while(monkeypatch: pytest.MonkeyPatc
             stopping.prepare_stop(wait=0)
         monkeypatch.setattr(stopping, "SILENCE_SECONDS", 0.05)
         stopping.prepare_stop(wait=20)
+
+
+def test_the_python_of_the_previous_image_can_parse_the_hook() -> None:
+    """The chart supports the image of 0.6.0, which has Python 3.11."""
+    ast.parse(SOURCE, feature_version=(3, 11))  # COMPAT 0.6

@@ -67,7 +67,7 @@ def ask_fate(namespace: str, name: str) -> Fate | None:
         api.request("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}", headers=headers)
         response = api.getresponse()
         body = response.read()
-    except OSError, HTTPException:
+    except (OSError, HTTPException):
         return None
     if response.status == HTTPStatus.OK:
         return fate_in(body)
