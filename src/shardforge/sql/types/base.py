@@ -130,7 +130,10 @@ def reported_version(settings: TypeSettings) -> int:
 
 
 def revision_of(settings: TypeSettings) -> int:
-    """The revision of a session's database. It is the newest revision for settings without a session."""
+    """Return the revision of a session's database: the release whose function semantics it uses.
+
+    Settings without a session get the newest revision.
+    """
     revision: int = getattr(settings, "revision", NEWEST)
     return revision
 

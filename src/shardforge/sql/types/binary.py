@@ -45,7 +45,7 @@ def decode_hex(text: str, begin: int = 0) -> bytes:
 
 
 def decode_escaped(text: str) -> bytes:
-    r"""The escape form: \\ for a backslash, \ooo for a byte."""
+    r"""Decode the escape form, in which \\ is a backslash and \ooo is a byte in octal."""
 
     def replace(match: re.Match[bytes]) -> bytes:
         yield_point()
@@ -84,7 +84,7 @@ def encode_hex(value: bytes, prefix: str = "") -> str:
 
 
 def parse_bytea(text: str) -> bytes:
-    """byteain."""
+    """Parse a bytea in the hex or escape form (byteain)."""
     if text.startswith("\\x"):
         return decode_hex(text, 2)
     return decode_escaped(text) if "\\" in text else sliced.encoded(text)

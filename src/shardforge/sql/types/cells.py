@@ -1,10 +1,12 @@
 """Writes stored values directly in PostgreSQL's text and binary forms, bypassing Python objects. PURE.
 
-This is a fast path for the common types, and its byte loops are written for mypyc. The plain build uses the types' own
-output and send functions instead. The compiled build falls back to them whenever a function here returns False, which
-may happen after it has written partial output.
+This is a fast path for the common types. A `CellWriter` classifies its type as one of the *kinds* below, where OTHER
+means that there is no fast path. Its methods append one value to a buffer, and return whether they could.
 
-Invariant: the output of this module is identical to the output of those functions.
+The byte loops are written for mypyc, so the uncompiled build uses the types' own output and send functions instead. The
+compiled build falls back to those functions whenever a writer returns False, which may happen after partial output.
+
+Invariant: the output of this module is identical to the output of the types' own functions.
 """
 
 from __future__ import annotations
@@ -75,9 +77,10 @@ _WIDTHS: Final = bytes((0, 2, 4, 8, 4, 8, 8, 1, 16, 4, 8, 0, 0, 0, 0, 0))
 _DAY: Final = 86_400_000_000
 _FIRST_DAY: Final = -730_119
 _LAST_DAY: Final = 2_921_939
-"""The years 1 to 9999, in days since 2000."""
+"""`_FIRST_DAY` to `_LAST_DAY` span the years 1 to 9999, in days since 2000."""
 _DAYS_KEPT: Final = 20_000
 _CHANGING: Final = 1 << 40
+"""A sentinel offset for a zone or a day whose UTC offset is not constant."""
 _DIGITS_MAX: Final = 1000
 
 
@@ -154,7 +157,10 @@ def _two(out: BytesWriter, before: u8, value: i64) -> None:
 
 
 def _date(out: BytesWriter, days: i64) -> bool:
-    """Source: Howard Hinnant, chrono-Compatible Low-Level Date Algorithms (civil_from_days)."""
+    """Write a date in ISO style. Returns False outside the years 1 to 9999.
+
+    Source: Howard Hinnant, chrono-Compatible Low-Level Date Algorithms (civil_from_days).
+    """
     if not _FIRST_DAY <= days <= _LAST_DAY:
         return False
     days += 730_425  # since March of the year 0

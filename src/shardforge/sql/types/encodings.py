@@ -77,7 +77,7 @@ _DIFFERENT = {
     "EUC_JP": ("〜‖−¢£¬", "～∥－￠￡￢"),
     "SHIFT_JIS_2004": ("¥‾", "\\~"),
 }
-"""Characters as Python's codec decodes them, and as PostgreSQL does."""
+"""For each character set, the characters that Python's codec decodes, and those that PostgreSQL decodes instead."""
 
 
 def _key(name: str) -> str:

@@ -1,9 +1,10 @@
 """Enum types. A value is a float that gives its label's sort position, and is never changed or reused.
 
-Values are therefore compared, sorted, hashed and stored as numbers. Only the text form and the binary form (which is
-also the label's text) consult the session's catalog (`TypeSettings`), on every conversion. Text that is stored in the
-catalog is read and written without one: it holds the number, so renaming a label does not affect it. Source: PostgreSQL
-15, src/backend/utils/adt/enum.c.
+Values are therefore compared, sorted, hashed and stored as numbers. The text and binary forms are both the label, which
+each conversion looks up in the session's catalog (`TypeSettings`). If the settings have no catalog, the text form is
+the number instead. The catalog stores enum values in that form, so renaming a label does not affect them.
+
+Source: PostgreSQL 15, src/backend/utils/adt/enum.c.
 """
 
 from __future__ import annotations

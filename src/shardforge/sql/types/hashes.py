@@ -83,7 +83,10 @@ PARTITION_SEED: Final = 0x7A5B22367996DCFD
 
 
 def _partition_bytes(value: Any, kind: str) -> bytes:
-    """FROZEN: stored rows were assigned to partitions by this result. Raises: 0A000."""
+    """Return the bytes to hash for a partition key's value. Raises: 0A000.
+
+    FROZEN: the result must never change, because stored rows were assigned to partitions by it.
+    """
     data = plain_bytes(value, kind)
     if data is None:
         raise unsupported(f"hash partitioning by a column of type {kind or 'this type'}")
@@ -91,7 +94,7 @@ def _partition_bytes(value: Any, kind: str) -> bytes:
 
 
 def _value_hash(value: Any, oid: int) -> int:
-    """FROZEN, as `_partition_bytes` is."""
+    """Hash one value of a partition key. FROZEN: stored rows were assigned to partitions by this result."""
     kind = kind_of(oid)
     if kind or not element_of(oid):
         return hash_bytes(_partition_bytes(value, kind), PARTITION_SEED)

@@ -26,7 +26,7 @@ _IN_BASE: Final = re.compile("[+-]?0(?:[xX](?:_?[0-9a-fA-F])+|[oO](?:_?[0-7])+|[
 
 
 def by_version(parse: Input) -> Callable[[TypeSettings], Input]:
-    """Build a version-dependent `Codec.input` from a parser for plain decimal text."""
+    """Build a `Codec.input` from `parse`, which accepts only decimal text, adding the newer syntax from version 16."""
 
     def parse_newer(text: str) -> Any:
         try:

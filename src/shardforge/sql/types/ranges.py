@@ -142,7 +142,7 @@ class Bounds:
         return spanning(first, a if self.end(a) > self.end(b) else b)
 
     def holder(self, ranges: Sequence[Range], place: BoundKey) -> Range | None:
-        """Return the last of the sorted ranges that starts at or before `place`, or None."""
+        """Return the last of the sorted ranges that starts at or before the bound position `place`, or None."""
         found = bisect_right(ranges, place, key=self.begin)
         return ranges[found - 1] if found else None
 

@@ -13,7 +13,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
 
 _COMMENT = r"(\\.|\[\^?\]?(?:\[:.*?:\]|\[\..*?\.\]|\[=.*?=\]|\\.|[^\]])*+\])|\(\?#[^)]*\)"
-"""Matches a comment. The group captures text that only looks like one, in an escape or in brackets."""
+"""Matches a comment, an escape or a bracket expression.
+
+Group 1 captures the last two, so that text inside them is not mistaken for a comment.
+"""
 _COMMENTS = re.compile(_COMMENT, re.DOTALL)
 _LAYOUT = re.compile(rf"{_COMMENT}|#[^\n]*|[{WIDE_BLANKS}]", re.DOTALL)
 

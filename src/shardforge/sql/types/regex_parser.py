@@ -106,7 +106,7 @@ class Node:
     branches: Branches = ()
     """The branches inside a group."""
     reference: int = 0
-    """The group that it refers to, if it is a backreference."""
+    """The number of the referenced group if this node is a backreference, or else 0."""
 
     @property
     def fixed(self) -> bool:
@@ -514,7 +514,7 @@ class Parsed(NamedTuple):
     """Whether any quantifier is non-greedy."""
     alphabet: Alphabet
     lowers: bool
-    """Whether texts are lower-cased before matching, which makes backreferences case-insensitive."""
+    """Whether texts are lower-cased before matching, so that backreferences ignore case."""
 
 
 def parse_regex(source: str, options: str = "", alphabet: Alphabet | None = None) -> Parsed:

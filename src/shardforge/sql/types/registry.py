@@ -4,12 +4,13 @@ To add types, write a module in this package that defines `CODECS: tuple[Codec, 
 name and oids in `_MODULES` below. The module is imported when one of its types is first used. Array and range types
 need no entry: `array.array_codec` and `ranges.range_codec` derive their codecs from the element type or subtype.
 
-The kind of a user-defined enum, range or composite type is encoded in its oid (`storedtypes`). The registry knows such
-a type only by the oid-based name that stored text uses. Its real name, labels and fields come from a session's catalog
+The oid of a user-defined type encodes whether it is an enum, a range or a composite type (`storedtypes`). The registry
+knows such a type only by a name made from its oid, such as `enum_<oid>`. That name is used in *stored text*, the SQL
+text that the catalog stores. The type's real name, labels and fields come from a session's catalog
 (`TypeSettings.catalog`).
 
-The upper-case constants are `SqlType` objects, and `oids` has the same names as integers. A PostgreSQL type that has no
-codec can be named, but reading, writing or storing a value of it raises 0A000.
+`TIMESTAMPTZ` and `RECORD` are `SqlType` objects here, and integers in `oids`. A PostgreSQL type that has no codec can
+be named, but reading, writing or storing a value of it raises 0A000.
 
 Source: PostgreSQL 15, pg_type and src/backend/utils/adt/format_type.c.
 """

@@ -44,7 +44,7 @@ TOKENS: Final = (
 """The parser's token kinds: ID, alias and description."""
 PARSER: Final = 3722
 TEMPLATES: Final = {"simple": 3727, "synonym": 3730, "ispell": 3733, "snowball": 13150, "unaccent": 15448}
-"""pg_ts_template: name -> oid. The last one belongs to the extension of the same name."""
+"""pg_ts_template: name -> oid. The template `unaccent` belongs to the extension unaccent."""
 UNACCENT: Final = 15449
 """The dictionary of extension unaccent."""
 
@@ -66,7 +66,7 @@ def mappings_of(configuration: str) -> tuple[tuple[int, int], ...]:
 
 
 def definition_of(dictionary: str) -> tuple[str, tuple[tuple[str, str], ...], tuple[()]]:
-    """Return (template, options, no files) for a built-in dictionary."""
+    """Return a built-in dictionary's template, its options and its list of files, which is always empty."""
     if dictionary == "simple":
         return "simple", (), ()
     language = dictionary.removesuffix("_stem")

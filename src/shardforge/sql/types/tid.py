@@ -25,7 +25,11 @@ _TEXT: Final = re.compile(r"\s*+\(\s*+(\d{1,4300}+)\s*+,\s*+(\d{1,4300}+)\s*+\)\
 
 @total_ordering
 class Tid:
-    """A row identifier. `key` is empty if the number is unique, and None if the value was not read from a row."""
+    """A row identifier.
+
+    `key` is the row's key if `number` is a digest of that key. It is empty if `number` alone identifies the row, and
+    None if the tid was not read from a row.
+    """
 
     __slots__ = ("key", "number")
 

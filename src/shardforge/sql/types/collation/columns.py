@@ -57,7 +57,7 @@ def _of_ascii(texts: pa.Array) -> pa.Array:
 
 
 def _overlooked(kinds: Any, offsets: Any) -> Any:
-    """Count, for each text, the accent weights that are ignored (see `OVERLOOKING`)."""
+    """Count, for each text, the accent weights that `strcoll` ignores (see `weights.OVERLOOKING`)."""
     found = [
         (kinds[:-2] == first) & (kinds[1:-1] == second) & (kinds[2:] == third) for first, second, third in OVERLOOKING
     ]

@@ -6,9 +6,11 @@
     libc:sv-SE     a C library locale with its own order, for which ICU's is substituted
     =de-u-ks-...   a nondeterministic ICU order: texts that compare equal have the same key
 
-An object that stores keys *records* their order, by prefixing the name with the version of ICU's rules and a digest of
-its keys: `153.128..4711:de-AT`. Release 0.4.0 parses both numbers as one unknown version, so it never generates wrong
-keys from them. A descriptor stores the digest in a separate field, which that release ignores: see `with_digest`.
+Different ICU libraries can produce different keys. An object that stores keys, such as an index, therefore uses a
+*recorded* order, whose name identifies the library: `153.128..4711:de-AT`. The prefix is the version of ICU's rules and
+a digest of the library's keys. Release 0.4.0 parses both numbers as one unknown version, so it never generates wrong
+keys from them. A catalog descriptor stores the digest in a separate field, which that release ignores: see
+`with_digest`.
 
 Invariant: a recorded order produces either the same keys on every node, or no keys at all.
 """
@@ -55,7 +57,7 @@ def _name(order: str) -> _Name:
 
 @cache
 def _library(order: str) -> icu.Library | None:
-    """Return the library for an ICU order. None if this node lacks it, or no digest identifies it."""
+    """Return the library for an ICU order. None if the order is recorded without a digest, or this node lacks it."""
     name = _name(order)
     if not name.version:
         return icu.preferred()
@@ -118,7 +120,7 @@ def was_of_system(order: str) -> bool:
 
 
 def lacks_digest(order: str) -> bool:
-    """Whether a recorded order fails to identify the library that built its keys. Libraries can share a version."""
+    """Whether a recorded order has a version but no digest, which is not enough to identify its library."""
     name = _name(order)
     return bool(name.version) and not name.digest
 

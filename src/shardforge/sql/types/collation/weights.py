@@ -35,13 +35,20 @@ SEPARATOR: Final = b"\x01"
 LEAST: Final = b"\x02"
 """The minimum weight, which denotes no accent and lower case."""
 SKIPPED: Final = b"\xff"
-"""The last-level placeholder for a character without a weight there. It makes other characters' positions count."""
+"""The last-level placeholder for a character that has no weight at that level.
+
+It preserves the positions of the other characters, so that those positions affect the order.
+"""
 CONTRACTIONS: Final = range(0xD800, 0xE000)
 """The surrogate code points, which never occur in text, are used to represent contractions."""
 UNLISTED: Final = 0x10FFFF
 """Each byte of a character that is missing from the table gets the weights of this code point."""
 FORWARD, BACKWARD, SIGN, _SEVERAL_SIGNS = "a", "0", "-", "="
-"""The character kinds: letters; digits and combining marks; those without an accent weight; unlisted ones."""
+"""The kinds of characters, as the weight table encodes them.
+
+FORWARD is a letter, and BACKWARD is a digit or a combining mark. SIGN is a character without an accent weight, and
+`_SEVERAL_SIGNS` is a character that is missing from the table.
+"""
 OVERLOOKING: Final = (b"00a", b"0-a")
 """Sequences of three character kinds in which the first character's accent weight is ignored."""
 COUNTS: Final = tuple(SEPARATOR + bytes([byte]) for byte in range(LEAST[0], 255))

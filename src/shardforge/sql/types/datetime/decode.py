@@ -112,9 +112,10 @@ def decode_clock_time(text: str, *, minute_to_second: bool = False) -> tuple[int
 
 
 class Decoded:
-    """A decoded date/time text: a `special` value ("epoch", "early", "late"), or fields and an offset.
+    """A decoded date/time text: either a `special` value, or calendar fields and an offset.
 
-    `offset` is in seconds EAST of UTC, or None if the text specified no zone.
+    `special` is "epoch", "early" (-infinity) or "late" (infinity). `offset` is in seconds EAST of UTC, or None if the
+    text specified no zone.
     """
 
     def __init__(self) -> None:

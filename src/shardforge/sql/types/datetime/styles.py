@@ -21,7 +21,7 @@ from shardforge.sql.types.datetime.calendar import (
 from shardforge.sql.types.datetime.timezone import Zone
 
 _DAYS: Final = ("Sat", "Sun", "Mon", "Tue", "Wed", "Thu", "Fri")
-"""2000-01-01 was a Saturday."""
+"""Weekday names, indexed by days since 2000-01-01 (a Saturday) modulo 7."""
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 _SEPARATORS: Final = {"SQL": "/", "Postgres": "-", "German": "."}
 

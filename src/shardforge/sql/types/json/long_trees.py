@@ -1,8 +1,9 @@
-"""Containers for large JSON arrays and objects that do not block the event loop (see `turns`). PURE.
+"""Containers for large JSON arrays and objects, which can be processed without blocking the event loop. PURE.
 
-A container with many items, or one parsed from a long text, is a `LongList` or a `LongObject`. Code reads them like
-ordinary lists and dictionaries. They yield during iteration, and they and their contents are freed incrementally.
-Subtrees, modified copies and the partial results of a cancelled statement therefore need no special handling.
+A container is *long* if it has many items or was parsed from a long text. It is then a `LongList` or a `LongObject`,
+which code reads like an ordinary list or dictionary. Iterating over one yields to the event loop periodically (see
+`turns`). Long containers and their contents are also freed incrementally, so subtrees, modified copies and the partial
+results of a cancelled statement need no special handling.
 
     list_of(items)          list(items), or a LongList if there are many
     like(tree, items)       a list derived from another container, which is long if that container is

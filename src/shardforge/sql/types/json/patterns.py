@@ -1,4 +1,7 @@
-"""Precompiles the right operand of `@>` for matching against the stored text of many documents. PURE."""
+"""Precompiles the right operand of `@>`, the *pattern*, for matching against many documents. PURE.
+
+`Jsonb.contains_by_text` uses the result to decide containment from a document's stored text, without building its tree.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ class Pattern(NamedTuple):
     needles: list[bytes]
     """Substrings that must all occur in the text of a document that contains the pattern."""
     members: list[tuple[str, bytes]] | None
-    """For a small object of scalars, its keys and stored values. A document that has all of them contains it."""
+    """The pattern's keys and stored values if it is a small object of scalars, or else None.
+
+    A document that has all of these members contains the pattern.
+    """
 
 
 def pattern_of(tree: JsonTree) -> Pattern:

@@ -24,9 +24,9 @@ WINDOW: Final = 1 << 12
 _MARGIN: Final = 3
 """A number that ends within this distance of a window's end may continue past it, as in `1e+`."""
 _UNTRIED: Final = 64
-"""After an oversized value, containers that start within this distance skip the single-call attempt.
+"""After a value proves too large for a window, containers that start within this distance are parsed piecewise.
 
-Each failed attempt would parse a whole window.
+Trying to parse each of them in a single call would waste a whole window's work per failed attempt.
 """
 
 SPACE: Final = re.compile(r"[ \t\n\r]*+")
