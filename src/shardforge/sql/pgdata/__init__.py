@@ -30,12 +30,15 @@ LATER_VECTOR_OIDS: Final = range(16100, 16250)
 UNLISTED_OIDS: Final = range(9980, 10000)
 """Internal functions, hidden from name lookups and catalog tables. PostgreSQL's releases leave these oids unused."""
 TO_OID, FROM_OID = UNLISTED_OIDS[:2]
-"""The casts between `integer` and `oid`. PostgreSQL needs no function for them, as its values are 32 bits."""
+"""The oids of our cast functions between `integer` and `oid`.
+
+PostgreSQL needs no functions for these casts, because it represents both types by the same 32 bits.
+"""
 INFORMATION_OIDS: Final = range(13208, 13220)
-"""The functions of the schema `information_schema`, which are a source of their own."""
+"""The functions of `information_schema`. Their source is `INFORMATION_SCHEMA`."""
 INFORMATION_SCHEMA: Final = "information_schema"
 CORE: Final = frozenset({""})
-"""The sources when only built-in objects count. Callers add the names of extensions."""
+"""The set of sources that contains only core PostgreSQL. Callers add the names of extensions to it."""
 NEWER: Final = "newer"
 """The source of the functions that PostgreSQL 16 to 18 added."""
 
@@ -543,7 +546,7 @@ def keywords() -> tuple[tuple[str, str, bool, str, str], ...]:
 
 @cache
 def settings() -> dict[str, SettingRow]:
-    """Every run-time parameter, by its name in lower case. A row with a span replaces that of PostgreSQL 15."""
+    """Every run-time parameter, by its name in lower case. Version-specific rows override those of PostgreSQL 15."""
     rows = (line.split("\t") for line in _lines("pg_settings") + _lines("versioned_settings"))
     return {
         f[0].lower(): SettingRow(f[0], f[1], f[2], f[3], f[4], tuple(filter(None, f[5].split(","))), *f[6:])

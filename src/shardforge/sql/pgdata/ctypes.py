@@ -1,7 +1,9 @@
 """Defines collation-specific variants of the functions that classify characters or change their case. PURE.
 
-The binder replaces a call's function by its variant. Code that knows only the plain function, such as the columnar
-engine or an expression index, then cannot mistake the call for it. Variants have negative oids, which are never stored.
+A *ctype* is a set of character rules: `ASCII` or `TURKISH`. If a call needs such rules, the binder replaces its
+function by the variant for that ctype. Code that knows only the original function, such as the columnar engine or an
+expression index, then cannot mistake the call for a call of the original. Variants have negative oids, which are never
+stored.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ TURKISH: Final = "turkish"
 """The lower case of I is dotless."""
 _CTYPES: Final = (ASCII, TURKISH)
 _SPAN: Final = 1 << 14
-"""Built-in functions have smaller oids."""
+"""The size of each ctype's range of variant oids. It exceeds the oid of every built-in function."""
 
 ILIKE: Final = re.compile(r"(text|name)icn?like")
 """The internal names of the functions with a variant for `TURKISH`."""
@@ -48,7 +50,7 @@ def with_ctype(oid: int, ctype: str) -> int:
 
 
 def without_ctype(oid: int) -> int:
-    """The oid of the plain function."""
+    """Return the oid of a variant's original function. Any other oid is returned unchanged."""
     return oid if oid >= 0 else -oid % _SPAN
 
 
