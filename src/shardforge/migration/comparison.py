@@ -1,12 +1,16 @@
-"""Verifies that both sides have the same rows while the source is still accepting writes.
+"""Verifies that the source and the cluster have the same rows while the source is still accepting writes.
 
 The comparison runs in rounds. A round takes a snapshot on the source, waits until the cluster has applied everything in
-it, and takes a snapshot on the cluster. The cluster's snapshot may therefore include a prefix of the *later*
-transactions, which committed on the source after its snapshot. For a table with a key, the rows changed by later
-transactions are excluded and left to the next round. For a table without a key, the two digests must differ by exactly
-what some prefix of the later transactions adds.
+that snapshot, and takes a snapshot on the cluster. It then compares each table's *digest*, the sum of its row hashes.
 
-A table that was equal in the previous round is not read again. Only its changes since that round are compared.
+The cluster's snapshot may also include the first few *later* transactions, which committed on the source after the
+source's snapshot. For a table with a key, the rows changed by later transactions are excluded and left to the next
+round. For a table without a key, the two digests must differ by exactly what some prefix of the later transactions
+adds.
+
+Each equal table gets a *proof*, which is stored on the cluster. The next round then compares only that table's changes,
+which it reads from a dedicated replication slot on the source. In identifiers, `there` is the source and `here` is the
+cluster.
 """
 
 from __future__ import annotations
@@ -49,7 +53,7 @@ class Comparison:
 
     def __init__(self, sides: Sides, progress: Progress) -> None:
         self.proofs: dict[str, Proof] = {}
-        """The tables that were equal in the last round."""
+        """The proof for each table that was equal in the last round, by table name."""
         self._sides, self._progress, self._slot = sides, progress, comparison_slot(sides.slot)
         self.has_slot = sides.source.has_slot(self._slot)
         self._snapshot = ""
@@ -66,7 +70,10 @@ class Comparison:
         self.has_slot = True
 
     def run(self, tables: Mapping[str, Table], *, at_rest: bool = False) -> Differences:
-        """Run one round, retrying on transient errors. Raises: 55000 if `at_rest` is set and the source has writes."""
+        """Run one round, retrying on transient errors, and return the tables that differ.
+
+        `at_rest` means that writes to the source must have stopped. Raises: 55000 if they have not.
+        """
         for attempt in range(1, ATTEMPTS_MAX):
             try:
                 return self._round(tables, at_rest=at_rest)
@@ -140,7 +147,7 @@ class _Pair:
     def by_changes(self, seen: TableChanges, growth: int) -> int | None:
         """Compare only the changes made since the table was last proved equal.
 
-        `growth` is the cluster's current digest minus the source's digest at the time of that proof.
+        `growth` is the cluster's digest now, minus the digest that the source had when the table was last proved equal.
         """
         if seen.unknown:
             return None

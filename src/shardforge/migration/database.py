@@ -17,6 +17,7 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 from shardforge.sql.types.collation.orders import FOR_LIBC
 
 OLDEST_TOLD: Final = 15
+"""The oldest PostgreSQL version that a database on the cluster can report."""
 _VERSION: Final = "shardforge.postgresql_version"
 _OWN: Final = "FROM pg_database d WHERE datname = current_database()"
 _SETTINGS: Final = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setconfig)
@@ -52,9 +53,9 @@ def connect(cluster: Server, name: str) -> Server:
 
 
 def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
-    """Create a database with the source's locale, or return the reason why that failed.
+    """Create a database with the source's locale, and return a finding if the cluster rejects that locale.
 
-    With `anyhow`, a failure also falls back to creating it with the default locale.
+    In that case, the database is created with the default locale if `anyhow` is set.
     """
     statement, locale = f"CREATE DATABASE {quote_identifier(name)}", _locale(source)
     if source.value(_HAS_CITEXT):
@@ -127,7 +128,7 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def _other_extension_versions(source: Server, target: Server) -> Iterator[Finding]:
-    """Report the file-based extensions that will be installed at their default version instead of the source's.
+    """Report extensions from script files that the cluster will install at another version than the source has.
 
     Extensions with tables marked for dumping are not included, because they cannot be migrated to another version.
     """
@@ -140,7 +141,10 @@ def _other_extension_versions(source: Server, target: Server) -> Iterator[Findin
 
 
 def server_settings(source: Server, target: Server) -> list[Definition]:
-    """Return database settings for the source's version and for server settings that differ from the cluster's."""
+    """Return the ALTER DATABASE statements that give the cluster's database the source's version and server settings.
+
+    A setting is omitted if the database already sets it, or already has the same value.
+    """
     wanted = {_VERSION: str(max(source.version, OLDEST_TOLD)), **_server_values(source)}
     present, chosen = {_VERSION: str(target.version), **_UNLISTED, **_server_values(target)}, _own_defaults(target)
     return [
@@ -151,7 +155,10 @@ def server_settings(source: Server, target: Server) -> list[Definition]:
 
 
 def _server_values(server: Server) -> dict[str, str | None]:
-    """Return the initial settings of a session, ignoring role defaults. A value that is not visible is None."""
+    """Return the initial settings of a session, ignoring role defaults.
+
+    A value is None if the user's own setting hides it and it cannot be found elsewhere.
+    """
     query = "SELECT lower(name), current_setting(name), source FROM pg_settings WHERE lower(name) = ANY (%s)"
     with server.connect_plainly() as plain:
         rows = plain.execute(query, [_OF_SERVER]).fetchall()

@@ -1,7 +1,12 @@
-"""Detects changes to definitions, comments, roles and settings that were made on only one side.
+"""Detects changes to definitions, comments, roles and settings that were made on only one side of a migration.
 
-Logical replication does not carry these changes. The two servers can print the same definition differently, so only the
-definitions that changed on the source since the migration began are compared. A rollback compares only names.
+Logical replication does not carry these changes. The two servers can print the same definition differently, so the
+check has two steps. When the migration begins, `note_beginning` stores a digest of each of the source's definitions. At
+the cutover, `report_changes` finds those that have changed on the source since then, and compares only them with the
+cluster's.
+
+For a rollback, `report_additions` compares only names. Each difference is reported as a *loss*, which stops the command
+unless the user accepts it.
 """
 
 from __future__ import annotations
@@ -149,7 +154,7 @@ _READERS: Final[dict[str, Callable[[Server], Iterator[tuple[str, str, str]]]]] =
     "roles": roles.described,
     "settings": database.described_settings,
 }
-"""The function that lists the items to compare, for each kind of loss."""
+"""For each kind of loss, a function that yields (object name, description of the part, definition) for a server."""
 
 
 def _digests(server: Server, kind: str) -> _Digests:

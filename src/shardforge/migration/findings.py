@@ -1,4 +1,8 @@
-"""Defines the objects to create and the problems found, and formats those problems for the user."""
+"""Defines `Definition`, an object that a migration must create, and `Finding`, a problem to report to the user.
+
+A finding either blocks the migration, or is a note. It may also be a *loss*: something that would be omitted or
+changed, which stops the migration unless the user accepts it.
+"""
 
 from __future__ import annotations
 

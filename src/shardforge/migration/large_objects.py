@@ -1,6 +1,7 @@
-"""Copies and compares large objects.
+"""Copies large objects from one side of a migration to the other, and verifies the copies.
 
-Logical decoding does not report changes to large objects, so every run hashes all of them on both sides.
+Logical decoding does not report changes to large objects. Every call of `mirror` therefore hashes all of them on both
+sides, and copies those that differ. If they cannot be copied, it reports a loss, which the user must accept.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ def obstacles(source: Server) -> Iterator[Finding]:
 def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None:
     """Make the large objects of `goal` equal to those of `origin`, or report a loss.
 
-    Raises: 55000 if `at_rest` is set and `origin` is being written to.
+    `at_rest` means that writes to `origin` must have stopped. Raises: 55000 if they have not.
     """
     hashes: dict[int, int] = {}
     with origin.connect() as reader, goal.connect() as writer:
@@ -82,7 +83,10 @@ def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None
 
 
 def _is_at_rest(origin: Server, wanted: dict[int, _Metadata], hashes: dict[int, int]) -> bool:
-    """Check for writes by hashing the objects again. An in-place write changes nothing else that the owner can see."""
+    """Whether `origin` has no open or newly committed writes to large objects.
+
+    The contents are hashed again, because an in-place write changes nothing else that the owner can see.
+    """
     if hashes:
         with origin.connect() as reader:
             reader.execute(_SNAPSHOT)

@@ -1,8 +1,13 @@
 """Runs the steps of a migration up to the cutover. Each step can be interrupted and run again.
 
+1. Check both servers, then create the schema and a logical replication subscription on the cluster.
+2. Publish the source's tables, and wait for the subscription to copy them and catch up.
+3. Copy the large objects.
+4. Compare both sides in rounds, so that little is left to compare at the cutover.
+
 The schema and the subscription are created in one transaction, so the subscription exists exactly while a migration is
-in progress. It is dropped before the user is told to switch the application, so a later run cannot overwrite what the
-application has written to the cluster.
+in progress. The cutover (`switch`) drops it before the user is told to switch the application, so a later run cannot
+overwrite what the application has written to the cluster.
 """
 
 from __future__ import annotations
@@ -133,7 +138,7 @@ class Move:
         return bool(waiting)
 
     def _make_room(self, waiting: Collection[str], new: Collection[str]) -> None:
-        """Prepare the `waiting` tables for their initial copy. Those in `new` are not in the subscription yet."""
+        """Prepare the `waiting` tables for their initial copy, and empty those that are `new` to the subscription."""
         workspace.unwatch(self._target, waiting)
         with self._target.connect() as connection:
             workspace.postpone_checks(connection, waiting)
@@ -161,7 +166,10 @@ class Move:
     # ---- comparing -------------------------------------------------------------------------------
 
     def _compare(self, names: set[str]) -> None:
-        """Compare in successively shorter rounds. Raises: 55000 if a fully replicated table differs."""
+        """Run comparison rounds until they are short or stop getting shorter.
+
+        Raises: 55000 if a fully replicated table differs.
+        """
         sides, comparison = self._sides, Comparison(self._sides, self._progress)
         if not comparison.has_slot:
             try:

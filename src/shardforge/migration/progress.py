@@ -1,4 +1,4 @@
-"""Waits for the migration's subscription, reports its progress, and fails on a persistent error."""
+"""Waits for the migration's subscription on the cluster, reports its progress, and fails on a persistent error."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from shardforge.migration.sides import Sides
 from shardforge.sql.catalog.replication.moves import MOVE
 
 ASK_SECONDS: Final = 0.5
-"""The interval for polling the cluster. It is longer than for the source, because the query slows the applier."""
+"""The interval for polling the cluster.
+
+The source is polled more often. Polling the cluster slows the worker that applies the changes.
+"""
 SAY_SECONDS: Final = 5.0
 TREND_SECONDS: Final = 10.0
 LOSS_SECONDS: Final = 2.0

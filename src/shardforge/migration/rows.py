@@ -1,4 +1,7 @@
-"""Computes digests of a table's rows, and copies rows from one side to the other."""
+"""Computes digests of a table's rows, and copies rows from one side of a migration to the other.
+
+A row's hash is computed from its COPY text. A table's digest is its row count and the sum of those hashes.
+"""
 
 from __future__ import annotations
 
@@ -147,7 +150,7 @@ def drop_unproved_checks(connection: Connection, tables: Collection[str]) -> lis
 
 
 def empty(connection: Connection, table: Table) -> None:
-    """Remove all rows of a table, in a session that fires no triggers."""
+    """Remove all rows of a table. The caller must have disabled triggers in the session."""
     if not connection.execute(f"SELECT FROM ONLY {table.name} LIMIT 1".encode()).fetchall():
         return
     try:
@@ -178,7 +181,7 @@ def copy_again(origin: Connection, goal: Connection, table: Table) -> None:
     """Replace a table's rows in `goal` with those in `origin`, without firing triggers or checking foreign keys."""
     fires = "SELECT FROM pg_class WHERE oid = %s::regclass AND (relhastriggers OR relhasrules)"
     with goal.transaction():
-        if goal.execute(fires, [table.name]).fetchall():  # not every owner is allowed to set this
+        if goal.execute(fires, [table.name]).fetchall():  # only if needed, since some owners may not set this
             goal.execute("SET LOCAL session_replication_role = replica")
         checks = drop_unproved_checks(goal, [table.name])
         empty(goal, table)

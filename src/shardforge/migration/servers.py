@@ -1,6 +1,6 @@
-"""Connects to one side of a migration, and retries statements after transient errors.
+"""Connects to one side of a migration (the source or the cluster), and retries after transient errors.
 
-Both sides use the same output formats for values, so that their digests are comparable.
+Both sides use the same output formats for values, so that hashes of their rows are comparable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Holds the two databases of a migration, and implements the operations shared by cutover and rollback."""
+"""Holds the two databases of a migration, and implements the operations shared by cutover and rollback.
+
+The two *sides* are the PostgreSQL source and the target database on the cluster. A *loss* is something that the
+migration would omit or change. The steps collect them in `Sides.losses`, and `check_losses` stops the command unless
+the user has accepted them.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Reads the source's changes since the last comparison from a dedicated replication slot.
 
+`comparison` uses them to recheck only the rows that have changed. For a table with a key, the changed keys are
+collected. For a table without a key, the effect of each transaction on the table's digest (the sum of its row hashes)
+is collected instead.
+
 The slot uses the test_decoding plugin, which needs no publication. It therefore also reports changes that the
 subscription never receives, such as updates to a table without a replica identity.
 """

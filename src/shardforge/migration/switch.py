@@ -1,6 +1,12 @@
-"""Implements `--finish`, the cutover.
+"""Implements `shardforge migrate --finish`, the cutover, which runs after writes to the source have stopped.
 
-A single transaction on the cluster completes the migration. Any failure before it leaves the migration in progress.
+1. Report the definitions that have changed on the source during the migration.
+2. Compare the rows of both sides, and copy the differing tables that were not fully replicated.
+3. Copy the large objects and sequence values, and check that the source is still not being written to.
+4. Drop the subscription and the migration's state, in a single transaction on the cluster.
+5. Drop the source's slots and publications, and refresh the materialized views.
+
+Step 4 completes the migration. Any failure before it leaves the migration in progress.
 """
 
 from __future__ import annotations
@@ -31,7 +37,7 @@ class Switch:
     """Performs the cutover."""
 
     def __init__(self, sides: Sides, verdict: Callable[[str], None]) -> None:
-        """`verdict` is called with the advice to print if the command fails at any later point."""
+        """`verdict` is called at each stage with the advice to print on failure: `STAY`, `UNSURE` or `GO`."""
         self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
         self._verdict, self._has_ended = verdict, False
 
@@ -94,7 +100,7 @@ class Switch:
             followed = {name: wrong[name] for name in wrong if published[name] == {MOVE} and name not in again}
             hint = "Stop all writes to both sides. If a table still differs, add --copy-again TABLE."
             rows.refuse_differences(followed, hint)
-            comparison.check_rest(tables)  # otherwise the subscription would reapply changes that the copy includes
+            comparison.check_rest(tables)  # otherwise the subscription could reapply changes that the copy includes
             for name in wrong:
                 self._say(f"Copying {name} again.")
                 rows.copy_again(self._source.connection, self._target.connection, tables[name])

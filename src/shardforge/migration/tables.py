@@ -78,7 +78,7 @@ class Table(NamedTuple):
     skips_conflicts: bool
     """Whether it allows ON CONFLICT DO NOTHING."""
     can_be_logged: bool = True
-    """SET LOGGED is rejected while one of the table's foreign keys references another unlogged table."""
+    """False if one of its foreign keys references another unlogged table, which makes SET LOGGED fail."""
 
     @property
     def key(self) -> Key | None:
@@ -93,7 +93,10 @@ class Table(NamedTuple):
 
     @property
     def publication(self) -> str | None:
-        """The publication for its changes, or None if it is copied at the cutover."""
+        """The name of the publication that replicates the table, or None if the table is copied at the cutover.
+
+        `MOVE` publishes all changes, and `INSERTS` is for tables without a replica identity.
+        """
         if not self.logged:
             return None
         return MOVE if self.identified else INSERTS if self.skips_conflicts else None

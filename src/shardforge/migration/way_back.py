@@ -1,6 +1,8 @@
-"""Implements rollback of a migration.
+"""Implements rollback of a migration, which returns the application to the old PostgreSQL database (the source).
 
-`--reverse` replicates the cluster's changes to the old database, and `--back` returns the application to it.
+`--reverse` makes the source subscribe to the cluster's changes, either during the cutover (`opened`) or after it
+(`open_later`). `--back` later verifies that the source has all the data (`compare`), and drops that subscription
+(`hand_over`).
 """
 
 from __future__ import annotations
@@ -43,9 +45,10 @@ class WayBack:
 
     @contextmanager
     def opened(self, dsn: str) -> Iterator[None]:
-        """Create a disabled subscription on entry, and enable it on exit. The `with` body must create the slot.
+        """Create a disabled subscription on entry, and enable it on exit.
 
-        On failure, the subscription, slot and publication are removed.
+        The `with` body must create the slot, for example by calling `keep_changes`. On failure, the subscription, slot
+        and publication are removed.
         """
         here = [self._sides.here[name] for name in self._tables if self._sides.here[name].logged]
         tables = f"FOR TABLE {only([table.name for table in here])}" if here else ""
@@ -62,7 +65,10 @@ class WayBack:
         self._say("The old database is replicating from this cluster.")
 
     def _subscribe(self, dsn: str) -> None:
-        """Create the subscription, which connects immediately. There is no retry, because writes may be stopped."""
+        """Create the subscription, which connects immediately.
+
+        A failure is not retried, because the application's writes may be stopped while this runs.
+        """
         literal = self._source.connection_literal(dsn)
         try:
             self._source.connection.execute(
@@ -77,7 +83,7 @@ class WayBack:
             raise QueryError(message, error.sqlstate or "08006", hint=hint) from None
 
     def keep_changes(self) -> None:
-        """Create the slot. Both sides must be equal at this point."""
+        """Create the slot that retains the cluster's changes from now on. Both sides must be equal at this point."""
         self._target.rows("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self._slot])
 
     def open_later(self, dsn: str) -> None:

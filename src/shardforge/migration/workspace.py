@@ -1,6 +1,12 @@
-"""Manages the migration's state schema on the cluster, and the triggers that track changes there.
+"""Manages the *workspace*: the schema on the cluster that holds a migration's state, and its tracking triggers.
 
-A table is *disturbed* if anything other than the subscription may have written to it since the last comparison.
+Each comparison round stores a *proof* for every table that was equal on both sides, so that the next round needs to
+compare only the changes. Triggers record two things between rounds:
+
+- Which tables are *disturbed*: something other than the subscription may have written to them, so their proofs are
+  invalid.
+- The rows that the subscription adds to or removes from tables without a key. These give the change in a table's
+  digest, the sum of its row hashes.
 
 Triggers are used instead of a replication slot on the cluster. A slot would report changes only after scanning all
 tables, and the cutover cannot wait for that.
@@ -63,7 +69,10 @@ class Proof(NamedTuple):
     definitions: str
     """A hash of the table's definition and relfilenode on both sides at that time."""
     ahead: int
-    """For a table without a key, what transactions after the source's snapshot had added to the cluster's digest."""
+    """The cluster's digest minus the source's at that time, or 0 for a table with a key.
+
+    The difference comes from transactions that the cluster had applied, but that committed after the source's snapshot.
+    """
 
 
 def exists(target: Server) -> bool:
@@ -112,7 +121,7 @@ def restore_checks(connection: Connection, *, of_domains: bool) -> None:
 
 
 def watch(target: Server, tables: Mapping[str, Table]) -> None:
-    """Create the tracking triggers for these tables on the cluster. A table that lacked any is marked as disturbed."""
+    """Create the missing tracking triggers for these tables, and mark each table that lacked one as disturbed."""
     present: dict[int, set[str]] = defaultdict(set)
     for oid, name in target.rows("SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled = 'A'"):
         present[oid].add(name)

@@ -1,6 +1,8 @@
-"""Determines the role that a sample runs as.
+"""Determines the role that a *sample*, a logged statement that a rehearsal replays, must run as.
 
-The log also contains statements that the source rejected, so a logged SET ROLE may not have taken effect.
+The log also contains statements that the source rejected, so a logged SET ROLE may not have taken effect. Each role
+change is therefore checked against the source's privileges. The *operator* is the user who runs the rehearsal, and must
+also be allowed to assume the role.
 """
 
 from __future__ import annotations

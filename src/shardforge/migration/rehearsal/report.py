@@ -1,4 +1,8 @@
-"""Formats the verdicts of a rehearsal as text or JSON, worst first."""
+"""Formats the verdicts of a rehearsal as text or JSON, worst first.
+
+A *kind* is a group of logged statements that differ only in their values. A rehearsal tries a few *samples* of each
+kind on the source and on the cluster.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Runs a rehearsal: reads the logs, tries every sample, and retries the inconclusive ones on matching snapshots."""
+"""Runs a rehearsal, which replays statements from the source's log on both the source and the cluster.
+
+1. `read` groups the logged statements into *kinds* that differ only in their values, and keeps a few *samples* of each.
+2. `rehearse` tries every sample on the latest data.
+3. Samples whose results differ are tried again on *matching snapshots*, which contain the same transactions on both
+   sides.
+
+The report has the worst result of each kind.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tracks one session through the log: its settings, and the statements that it prepared with PREPARE."""
+"""Tracks one session through PostgreSQL's log: its settings, and the statements that it prepared with PREPARE.
+
+A rehearsal needs this state to replay a logged statement (a *sample*) as it originally ran.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Runs samples on one side over a read-only connection, with the role and settings of their logged sessions."""
+"""Runs *samples*, the logged statements that a rehearsal replays, on either the source or the cluster.
+
+Each sample runs with the role and settings of its logged session, in a read-only transaction that is rolled back.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ _LOCKED: Final = """
 _VIEW: Final = """
     SELECT pg_catalog.pg_get_viewdef(oid) FROM pg_catalog.pg_class
     WHERE oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass($1) AND relkind OPERATOR(pg_catalog.=) 'v'"""
-"""Fully qualified, because it runs with a logged session's search path, which could shadow these functions."""
+"""The query for a view's definition.
+
+Its names are fully qualified, because it runs with a logged session's search path, which could shadow them.
+"""
 
 
 class Relation(NamedTuple):

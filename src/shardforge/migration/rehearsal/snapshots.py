@@ -31,7 +31,7 @@ _FOLLOWING: Final = """
 _DIGEST: Final = "SELECT count(*), sum(('x' || left(md5(ROW(t.*)::text), 15))::bit(60)::int8) FROM ONLY {} t"
 _FORMATS: Final = (("timezone", "UTC"), ("datestyle", "ISO"), ("intervalstyle", "postgres"), ("bytea_output", "hex"))
 _WITHOUT_USER_CODE: Final = (("search_path", ""), ("row_security", "off"))
-"""These settings keep user code from running, because digests are computed with the operator's privileges."""
+"""Settings that keep user code from running while a table is hashed with the rehearsing user's own privileges."""
 
 
 class Snapshots:

@@ -11,7 +11,7 @@ from shardforge.migration.rehearsal.sides import TIMED_OUT, Side
 from shardforge.migration.rehearsal.workload import Sample
 
 FACTOR: Final = 20
-"""The slowdown above which a query is reported. Up to half of it is normal even with the same plan on both sides."""
+"""The slowdown factor above which a query is reported. Up to 10 is normal even with the same plan on both sides."""
 _NOTICED_SECONDS: Final = 0.1
 _WORTH_AN_INDEX_SECONDS: Final = 0.01
 _REPEATS: Final = 5
@@ -34,9 +34,10 @@ class Stopwatch:
         self._missing = {name: text for name, text in source.server.rows(_INDEXES) if name not in here}
 
     def of_query(self, sample: Sample, there: Answer, here: Answer) -> Outcome | None:
-        """Compare the best of several runs.
+        """Return a SLOWER outcome if a query is much slower on the cluster, or else None.
 
-        The first run includes planning and cache warm-up, and any run can be noisy.
+        The best of several runs is compared, because the first includes planning and cache warm-up, and any run can be
+        noisy.
         """
         if here.seconds - self._cluster.round_trip_seconds < _WORTH_AN_INDEX_SECONDS:
             return None
@@ -56,7 +57,11 @@ class Stopwatch:
         return Outcome(Verdict.SLOWER, detail, source_ms=old_ms, cluster_ms=new_ms, indexes=indexes)
 
     def of_plans(self, there: Answer, here: Answer) -> Outcome | None:
-        """Compare the plans of a statement that cannot be executed."""
+        """Compare the plans of a statement that cannot be executed.
+
+        Returns a SLOWER outcome if the cluster's plan suggests an index, and the source's plan uses one that the
+        cluster lacks.
+        """
         if _found(_HINT, here) and (indexes := self._lacking(there)):
             return Outcome(Verdict.SLOWER, "Its plan reads far more rows on the cluster.", indexes=indexes)
         return None

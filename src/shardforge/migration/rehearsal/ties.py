@@ -58,7 +58,11 @@ def open_views(tree: Node, definition_of: Callable[[str, str], str | None], dept
 
 
 def break_ties(tree: Node, *, backwards: bool = False, varies: Callable[[Node], bool] = lambda _: False) -> int:
-    """Add tie-breaking keys in place, and return how many were added. Outputs that `varies` accepts are omitted."""
+    """Add tie-breaking keys in place, and return how many were added.
+
+    Expressions for which `varies` returns True are left out of the keys. With `backwards`, the keys sort in descending
+    order.
+    """
     breaker = _Breaker(backwards, varies)
     links = trees.find(tree, "SubLink")
     arrays = [link["subselect"]["SelectStmt"] for link in links if link["subLinkType"] == "ARRAY_SUBLINK"]

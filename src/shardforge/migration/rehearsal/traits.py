@@ -1,10 +1,14 @@
 """Infers what a statement can do, directly or through the functions, views, policies, operators and types it uses.
 
+A rehearsal uses these *traits* to decide whether a logged statement is safe to replay, and whether its result can be
+compared. Known built-in functions have fixed traits, and every other object inherits traits from the names that its
+definition mentions.
+
 Even in a read-only transaction, a function can take advisory locks, terminate sessions or write through dblink. Most
 user functions are declared volatile without doing any of these, so their bodies are analyzed. Objects are matched by
-unqualified name, on both sides. When in doubt, a statement is not executed.
+unqualified name, on both the source and the cluster. When in doubt, a statement is not executed.
 
-A statement runs under SET ROLE in the session of the operator, the user who runs the rehearsal, and the server lets any
+A statement runs under SET ROLE in the session of the *operator*, the user who runs the rehearsal. The server lets any
 function undo SET ROLE. Code that can change the role is therefore also traced through objects that statements invoke
 implicitly, such as indexes, defaults and casts.
 
@@ -32,7 +36,10 @@ class Trait(Flag):
     NONE = 0
     EFFECT = auto()
     HIDDEN_EFFECT = auto()
-    """The side effect is inside a definition. The planner can call a function that is declared stable."""
+    """A side effect inside a definition.
+
+    Even planning is unsafe, as the planner can call a function declared stable.
+    """
     CLOCK = auto()
     CHANCE = auto()
     SERVER = auto()
@@ -179,7 +186,7 @@ class Traits:
         left = list(self._traits)
         while left:
             name = left.pop()
-            # A second run on the source reveals which columns depend on the clock.
+            # CLOCK is not inherited, because a second run on the source reveals which columns depend on the clock.
             own = self._traits[name] & ~Trait.CLOCK
             for user, mask in self._users.get(name, ()):
                 passed = own & mask

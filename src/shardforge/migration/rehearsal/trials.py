@@ -1,4 +1,14 @@
-"""Runs, plans or parses one sample on both sides, depending on what is safe, and decides its verdict."""
+"""Decides the verdict for one *sample*, a logged statement that a rehearsal replays on the source and the cluster.
+
+A query without side effects is run on both sides. A statement with side effects is only planned, or only parsed if even
+planning is unsafe.
+
+If a query's results differ and nothing explains that, the caller tries it again on matching snapshots, which contain
+the same transactions on both sides. A difference that remains is reported only after ruling out the clock and ties in
+the sort order.
+
+In identifiers, `there` is the source's result and `here` is the cluster's.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +67,8 @@ class Trial:
         [kind] = self._tree
         traits = self._traits.of(self._tree)
         if not self._sample.user or (kind == "VariableSetStmt" and self._tree[kind]["name"].lower() in IDENTITIES):
-            return self._unrun(Side.parse, Verdict.PARSED)  # the server would check the operator's privileges
+            # Running it would check the privileges of the rehearsing user, not the logged one.
+            return self._unrun(Side.parse, Verdict.PARSED)
         if kind in ("VariableShowStmt", "VariableSetStmt"):
             return self._query(snapshots)
         if (not self._select and kind not in trees.CHANGES) or trees.find(self._tree, "intoClause"):
@@ -206,10 +217,10 @@ def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
 
 
 def _on_equal_rows(outcome: Outcome, relations: list[Relation], snapshots: Snapshots) -> Outcome:
-    """Check a difference against the tables that the query reads.
+    """Return the final outcome of a difference, after checking that the query's tables have equal rows on both sides.
 
-    During a migration, some tables are not replicated until the cutover, so a difference in them is not reported.
-    Without a migration in progress, it is.
+    During a migration, some tables are not replicated until the cutover, so a query on unequal tables counts as not
+    compared. If no migration is in progress, the difference is reported, with a note that names those tables.
     """
     tables = [one.name for one in relations if one.kind in "rm" and not one.name.startswith(_CATALOGS)]
     unequal = ", ".join(table for table in tables if not snapshots.is_equal(table))

@@ -1,4 +1,7 @@
-"""Groups the statements of a log into kinds, and keeps a few samples of each kind, in bounded memory."""
+"""Groups the statements of a log for a rehearsal, in bounded memory.
+
+Statements that differ only in their values form a *kind*. A few *samples* of each kind are kept for replay.
+"""
 
 from __future__ import annotations
 
