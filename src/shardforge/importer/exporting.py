@@ -122,6 +122,6 @@ def _json_writer(oid: int) -> Callable[[str], str]:
         return lambda text: "true" if text == "t" else "false"
     if oid in _NUMBERS:
         return lambda text: text if text[-1].isdigit() else encode_basestring(text)
-    if oid == _JSONB:  # an embedded JSON null or string would look like a SQL one
+    if oid == _JSONB:  # quote scalars, since a JSON null or string would be read back as SQL NULL or text
         return lambda text: text if text[0] in "[{" else encode_basestring(text)
     return encode_basestring

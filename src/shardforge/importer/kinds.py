@@ -1,7 +1,8 @@
-"""Infers a column's type: the narrowest type that can hold every value. PURE.
+"""Infers the type of a file's column: the narrowest type that can hold every value. PURE.
 
-Inference starts with all forms (see `forms`), and keeps those that match every value. If two remaining forms interpret
-the same text differently, the user must choose.
+A *form* is one notation for a type's values, such as decimals with a comma (see `forms`). Its *style* is its decimal
+separator or its order of day and month. Inference starts with all forms, and keeps those that match every value. If two
+remaining forms interpret the same text differently, the user must choose a style.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _READ_CATEGORIES: Final = ("B", "D", "N", "T")
 """The pg_type categories whose cells we parse: booleans, dates, numbers and intervals. Others are passed unchanged."""
 _REMEMBERED_MAX: Final = 1000
 _ANY_CENTURY: Final = 2000
-"""A placeholder for --years-from. A column with two-digit years is rejected before it has any effect."""
+"""The default for --years-from. It never affects data, because two-digit years are rejected without that option."""
 
 
 class Found(NamedTuple):
@@ -92,12 +93,12 @@ class ColumnInference:
         self._unclear: Found | None = None
         """The first value that forms of opposite styles interpret differently."""
         self._odd: Found | None = None
-        """The value that forced a column of another apparent type to be text."""
+        """The value that ruled out the last remaining form, and so forced the column to be text."""
         self._code: Found | None = None
         self._has_no_codes = self._no_text
         self._short_year: Found | None = None
         self._open_to_guess: Found | None = None
-        """The first value that the server would have to guess at, if it received the cells unchanged."""
+        """The first number or date that would be ambiguous if the cells were sent to the server unchanged."""
         self._changed: dict[Form, Found] = {}
         self._trimmed: Found | None = None
 

@@ -56,7 +56,10 @@ _CHECKS: Final = {
 
 
 def roundings(connection: Connection, source: Source, targets: Mapping[str, Target]) -> Iterator[Loss]:
-    """Yield the first rounded value of each column. Without `targets`, use the file's types. Raises FileError."""
+    """Yield a loss for the first value in each column that would be rounded. Raises FileError.
+
+    `targets` are the existing table's columns. A column without a target is checked against its type in the file.
+    """
     checked = {}
     for position, column in enumerate(source.columns):
         type_name = targets[column.name].type if column.name in targets else column.type

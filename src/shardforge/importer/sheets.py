@@ -1,4 +1,8 @@
-"""Locates the table in the rows of a CSV file or worksheet, skipping titles, totals and empty rows."""
+"""Locates the table in the rows of a CSV file or worksheet, skipping titles, totals and empty rows.
+
+`Sheet` finds the titles and the header in a sample of the first rows. Whatever it skips is reported as a *note*, or as
+a *loss* if it may be data. The user must accept a loss before the file is loaded.
+"""
 
 from __future__ import annotations
 
@@ -101,8 +105,8 @@ class Sheet:
                 f"{self._file}, line {last[0]}: {_shown(last[1])} looks like a row of totals",
                 "Leave it out with --skip-last 1, or load it with --skip-last 0.",
             )
-        # Spreadsheets pad a table with trailing empty rows. Treat them as padding if some column is never NULL above
-        # them. Padding contains no spaces.
+        # Spreadsheets pad a table with empty rows. Trailing empty rows are treated as such padding if some column is
+        # never NULL above them, and if they contain no spaces.
         trailing = {line: cells for line, cells in held if _is_empty(cells)}
         may_be_data = width == 1 or not always_filled or self._keep_empty or any(map(any, trailing.values()))
         is_padding = self._skip_last or self._ragged or not may_be_data

@@ -29,8 +29,9 @@ _ESCAPE: Final = re.compile(
 
 
 class _Reader(ExcelReader):  # type: ignore[misc]
-    """Keeps the escapes in shared strings. openpyxl unescapes `_`, which makes the text after it look like an
-    escape.
+    """A workbook reader that leaves the `_xHHHH_` escapes in shared strings for `_text` to decode.
+
+    openpyxl's own reader unescapes `_`, which makes the text after it look like another escape.
     """
 
     def read_strings(self) -> None:
