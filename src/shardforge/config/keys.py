@@ -1,4 +1,7 @@
-"""Declares configuration keys, and the checks that validate their values."""
+"""Declares configuration keys, and the checks that validate their values.
+
+Each key has a change mode, `RESTART`, `RELOAD` or `SYSTEM`, which determines how a new value takes effect.
+"""
 
 from __future__ import annotations
 

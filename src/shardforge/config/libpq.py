@@ -18,8 +18,8 @@ from shardforge.config.values import is_loopback
 def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psycopg.Connection[Any]:
     """Like `psycopg.connect`. A `require_auth` set by the user takes precedence. Raises psycopg.Error.
 
-    `is_foreign` means that the server is not a ShardForge node. It is then allowed to use MD5, or LDAP over any TLS
-    mode, as managed PostgreSQL services do.
+    `is_foreign` means that the server is not a ShardForge node. Such a server may use MD5. It may also request the
+    cleartext password, as LDAP does, under any sslmode that requires TLS. Managed PostgreSQL services rely on both.
     """
     return psycopg.connect(dsn, **options | restriction(dsn, is_foreign=is_foreign, **options))
 

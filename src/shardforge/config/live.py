@@ -55,7 +55,7 @@ class LiveConfig:
         config = self._own
         for name, value in settings.items():
             if name in SYSTEM_KEYS:
-                with suppress(ConfigError):  # a newer release accepted the value
+                with suppress(ConfigError):  # skip an invalid value, which a newer release may have accepted
                     config = altered(config, name, value)
         return config
 

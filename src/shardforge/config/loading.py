@@ -24,7 +24,10 @@ CERTIFICATE_FILES: Final = {
 SECRET_FILES: Final = {"tls_certificate": "tls.crt", "tls_key": "tls.key"}
 """The file names in a Kubernetes Secret written by cert-manager."""
 _OPTIONAL: Final = "OPTIONAL_"
-"""A variable with this prefix is ignored if its key is unknown. The Helm chart cannot know its image's release."""
+"""A variable with this prefix is ignored if its key is unknown.
+
+The Helm chart uses the prefix, because it cannot know which keys the release in its image supports.
+"""
 _NEVER_SHOWN: Final = (
     *("data_directory", "password", "destination", "key_file"),
     *("join", "bind_address", "advertise_address"),
@@ -71,7 +74,8 @@ def _implied(security: SecurityConfig) -> dict[str, Any]:
     """Return the defaults that other security keys imply."""
     found: dict[str, Any] = {}
     if security.password or security.password_file:
-        found["authentication"] = "scram-sha-256"  # even if a restore or a standby's primary removes the password
+        # Require a password even if a restore or replication from a primary removes the stored one.
+        found["authentication"] = "scram-sha-256"
     if security.certs:
         found |= _certificate_files(Path(security.certs))
         found["tls_required"] = not security.mixed_tls

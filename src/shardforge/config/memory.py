@@ -14,14 +14,14 @@ WRITE_BUFFER_MAX: Final = 64 * MIB
 PROGRAM_BYTES: Final = 128 * MIB
 """The memory of an idle node with a few connections."""
 BYTES_FOR_A_PLAN: Final = 4 * MIB
-"""Memory per cached plan.
+"""The plan cache holds one plan per this many bytes of the memory limit.
 
-Plans are not accounted, so this is many times a plan's size, to keep them in the overhead.
+Plans are not tracked by memory accounting. This value is many times a plan's size, so that they fit in `overhead_of`.
 """
 PLANS_MIN: Final = 1000
 PLANS_MAX: Final = 20_000
 BYTES_FOR_A_COPY: Final = MIB // 7
-"""Memory per tenant copy of a plan. A copy actually uses about a tenth of this."""
+"""The cache holds one plan copy (see `plan_copies_max`) per this many bytes. A copy uses about a tenth of that."""
 COPIES_MAX: Final = 200_000
 
 

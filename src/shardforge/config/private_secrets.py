@@ -26,6 +26,9 @@ def is_private_secret(password: str) -> bool:
 
 
 def split_user(name: str) -> tuple[str, str | None]:
-    """Split a user name into role and secret. Log only the role, even if the secret is for another node."""
+    """Split a user name into its role and its embedded secret, which is None if the name has no secret.
+
+    Callers must log only the role, even if the secret is for another node.
+    """
     role, _, secret = name.partition(SECRET_MARK)
     return (role, secret) if secret and is_private_secret(secret) else (name, None)

@@ -14,7 +14,10 @@ PROCESS_BYTES = 512 << 20
 _CGROUPS = Path("/sys/fs/cgroup")
 _MEMBERSHIP = Path("/proc/self/cgroup")
 _MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
-"""Above `memory.high` the kernel does not kill the process, but throttles it almost to a halt."""
+"""The cgroup files that limit memory.
+
+`memory.high` counts, as the kernel throttles a process above it almost to a halt.
+"""
 
 
 def core_count(membership: Path = _MEMBERSHIP, cgroups: Path = _CGROUPS) -> int:
