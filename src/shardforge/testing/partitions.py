@@ -44,7 +44,7 @@ class CuttableNetwork(PeerNetwork):
             super().send(node, frame)
 
     def is_clear(self, node: NodeId) -> bool:
-        """A link across the partition is never clear."""
+        """Whether the link to a node is believed to work. Always False for a link across the partition."""
         return not self._cuts.apart(self.node, node) and super().is_clear(node)
 
     def take_frame(self, node: NodeId, frame: bytes) -> None:

@@ -22,8 +22,8 @@ class Ports:
     def __init__(self, count: int) -> None:
         self.numbers: list[int] = []
         with ExitStack() as sockets:
-            # Each holder is connected to this peer. On macOS, clients time out on a port whose socket is only bound,
-            # but are refused if that socket is connected.
+            # Each reserving socket is connected to this peer. While a node is down, macOS then refuses its clients at
+            # once. If the socket were only bound, they would time out.
             peer = sockets.enter_context(unpatched.Socket())
             peer.bind((HOST, 0))
             peer.listen(BACKLOG)
