@@ -27,7 +27,7 @@ CALL_SECONDS = 60.0
 SLOW_BYTES_A_SECOND = 16_000
 """A call's timeout is CALL_SECONDS plus the time to send its bytes at this rate."""
 SENT_BYTES = (16 << 20) - (64 << 10)
-"""The size of one part of a long list, just below the request size limit."""
+"""The maximum bytes of catalog or row data per request, just below the request size limit."""
 
 
 class RemoteCluster:
@@ -54,7 +54,7 @@ class RemoteCluster:
         since: Timestamp = NO_TIMESTAMP,
         must_exist: bool = False,
     ) -> None:
-        """Renew the protected timestamp, at `timestamp`."""
+        """Renew the named protected timestamp for `seconds`, and move it to `timestamp`."""
         request = pb.KeepHistoryRequest(
             name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since, must_exist=must_exist
         )
@@ -98,12 +98,15 @@ class RemoteCluster:
         return Landing(spans, answer.position, notices, dict(answer.losses))
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
-        """Send rows of a restore. They complete the data up to `position`."""
+        """Send encoded rows of a restore, and return the row count in the response.
+
+        With these rows, the restored data is complete up to `position`.
+        """
         request = partial(pb.WriteRestoreRequest, name=name, position=position)
         return int((await self._send("WriteRestore", request, "rows", data)).rows)
 
     async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
-        """Send a list in as many requests as needed, one part in the `field` of each. Returns the last response."""
+        """Send `data` in as many requests as needed, one part in the `field` of each. Returns the last response."""
         number, start = secrets.token_bytes(8), 0
         while True:
             part = data[start : start + SENT_BYTES]

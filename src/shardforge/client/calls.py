@@ -118,7 +118,10 @@ class Channels:
         return (yield from last.call(method, request, deadline))
 
     def _open(self) -> list[_Route]:
-        """Return the routes. A channel verifies a single host name, so with TLS each address needs its own."""
+        """Return the routes, which are the channels to try in order, creating them on first use.
+
+        A channel verifies a single host name, so with TLS each address needs its own route.
+        """
         target = self._target
         with self._lock:
             if self._is_closed:

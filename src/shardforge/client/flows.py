@@ -1,6 +1,7 @@
 """Runs a *flow*, either synchronously or under asyncio. A flow is a generator that yields whatever it must wait for.
 
-This lets both clients share all their logic, and lets each call have a deadline, which psycopg's cursors lack.
+Flows let the synchronous and the asyncio client share all their logic. They also let each call have a deadline, which
+psycopg's cursors lack.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from shardforge.unpatched import perf_counter, sleep
 type Wait = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
 """What a flow yields: `is_ready` arguments, seconds to sleep, a future, or a blocking function.
 
-It is sent the result.
+The runner waits for it, and resumes the flow with the result.
 """
 type Flow[T] = Generator[Wait, Any, T]
 

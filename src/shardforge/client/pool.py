@@ -1,9 +1,12 @@
 """The client's pool of PostgreSQL connections, with failover between its addresses.
 
-The node reports whether a session is still in the state that it had at login (`server/pgwire/kept.py`). Only such
-sessions are returned to the pool.
+Operations that wait are *flows*: generators that both the synchronous and the asyncio client can run (see `flows`).
 
-Invariant: a call is retried on another connection only if none of it has run. Otherwise a lost connection raises 08007.
+The node reports whether a session is still in the state that it had at login (`server/pgwire/kept.py`). After each
+call, a changed session is reset, and its connection is closed if that fails.
+
+Invariant: a call is retried on another connection only if no part of the call has run. Otherwise a lost connection
+raises 08007.
 """
 
 from __future__ import annotations
@@ -135,7 +138,10 @@ class PooledConnection:
         return is_idle and connection.parameter_status(reusable) == b"on"
 
     def hang_up(self) -> None:
-        """Shut the socket down, so that the node cancels the call. close() would not, if a fork holds a duplicate."""
+        """Shut the socket down, so that the node cancels the call.
+
+        Closing the socket is not enough, because a forked process may hold a duplicate of it.
+        """
         with suppress(OSError, psycopg.Error), Socket(fileno=os.dup(self.connection.socket)) as copy:
             copy.shutdown(socket.SHUT_RDWR)
 
@@ -154,7 +160,10 @@ class Pool:
     def forget(self) -> None:
         """Reset the pool to empty, as needed after a fork. psycopg does not close another process's connections."""
         self.threads = threading.Semaphore(CALLS_MAX)
-        """The synchronous client's concurrency limit. Recreated after a fork, where its holders no longer exist."""
+        """Limits the synchronous client's concurrent calls.
+
+        It is recreated after a fork, as its holders no longer exist.
+        """
         self._lock = threading.Lock()
         self._idle: list[PooledConnection] = []
         self._busy: set[PooledConnection] = set()
@@ -162,7 +171,10 @@ class Pool:
     def call[T](
         self, work: Callable[[PooledConnection], Flow[T]], settings: Mapping[str, str], deadline: float | None
     ) -> Flow[T]:
-        """Run `work` in a session with these settings. Closing the connection rolls it back. Raises DatabaseError."""
+        """Run `work` on a pooled connection whose session has these settings. Raises DatabaseError.
+
+        If the call is abandoned, the connection is closed, which rolls back its transaction.
+        """
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
         logins_left = LOGINS_MAX
         while True:
@@ -286,7 +298,8 @@ def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow
             state = pq.PollingStatus(connection.connect_poll())
         if state == pq.PollingStatus.FAILED:
             raise _refusal(connection)
-        if connection.parameter_status(kept.REUSABLE.encode()) is None:  # it may also have dropped the call's settings
+        # A server that lacks this parameter may also have ignored the call's settings.
+        if connection.parameter_status(kept.REUSABLE.encode()) is None:
             hint = "Connect to a node of 0.7.0 or later, directly or through a TCP proxy, but not through a pooler."
             raise NetworkError(f"the server at {address} does not serve the Python API", "08004", hint=hint)
     except BaseException:

@@ -1,4 +1,8 @@
-"""Implements `execute` and `transaction` as flows (see `flows`), and defines their result types."""
+"""Implements the client's `execute` and `transaction`, and defines their result types.
+
+Both are *flows*: generators that the synchronous and the asyncio client can run (see `flows`). A transaction can have a
+*commit key*, an idempotency key that keeps a repeated transaction from committing twice.
+"""
 
 from __future__ import annotations
 
@@ -119,13 +123,14 @@ def _attempt(
     results = []
     try:
         results = [_result(link, answer, []) for answer in (yield from link.answers())[len(opening) :]]
-        earlier = len(link.notices)  # a statement can raise any notice, or roll back the commit key
+        # Only the notices of COMMIT count, because a statement can raise any notice, or roll back the commit key.
+        earlier = len(link.notices)
         send(link, f"{OWN}COMMIT")
         yield from link.answers()
         repeats = COMMITTED_BEFORE in dict(link.notices[earlier:])
     except QueryError as error:
-        # The node fails a repeated transaction if it cannot run it again, or if the rows that it would return could be
-        # mistaken for stored ones.
+        # The commit key was already used. The node reports that as an error if it cannot run the transaction again, or
+        # if the returned rows could be mistaken for stored ones.
         if error.sqlstate not in (COMMITTED_BEFORE, NEVER_STORED) or COMMITTED_BEFORE not in dict(link.notices):
             raise
         repeats = True

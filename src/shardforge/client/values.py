@@ -34,7 +34,9 @@ class _Integer(Dumper):
 
 
 def _integer_type(value: int) -> int:
-    """Return the type that a literal would have. psycopg starts at smallint, where arithmetic overflows."""
+    """Return the type that an SQL literal of this value has. psycopg would pick smallint, where arithmetic
+    overflows.
+    """
     return _INTEGER if -(1 << 31) <= value < 1 << 31 else _BIGINT if -(1 << 63) <= value < 1 << 63 else _NUMERIC
 
 
@@ -48,7 +50,9 @@ class _Interval(Dumper):
 
 class _Hex(Dumper):
     def dump(self, obj: Buffer) -> bytes:
-        """Hex-encode an array element. libpq's escaping depends on a setting of the process's latest connection."""
+        """Hex-encode a bytea array element ourselves, as libpq's escaping depends on the process's latest
+        connection.
+        """
         return b"\\x" + obj.hex().encode()
 
 
@@ -81,7 +85,11 @@ _CAREFUL.register_loader("timestamptz", _or_text(lambda data: dt.datetime.fromis
 
 
 class Values:
-    """The value conversions of one connection. The fast C loaders always return UTC, and fail on infinite dates."""
+    """The value conversions of one connection.
+
+    psycopg's fast C loaders always return UTC, and fail on infinite dates. Slower loaders are therefore used for
+    sessions in other time zones, and for results that the fast ones cannot read.
+    """
 
     def __init__(self, *, is_utc: bool) -> None:
         self._careful = Transformer(_context(_CAREFUL))
