@@ -52,7 +52,11 @@ TakeOver = Annotated[
 EXIT_DAMAGED = 1
 EXIT_UNCHECKED = 3
 RUN_OUTAGE_SECONDS = 600.0
-"""The outage limit of `backup run`. Shorter than the schedule's, since a stopped command looks like a failing one."""
+"""How long the cluster retains every change for `backup run` while its backups are failing or stopped.
+
+It is shorter than the limit for scheduled backups, because the cluster cannot distinguish a stopped command from a
+failing one.
+"""
 
 
 def _client(remote: Remote) -> AsyncClient:
@@ -299,7 +303,7 @@ def verify(
             from shardforge.cli.trial import trial_restore
 
             backups, newest = await archive.backups(), found[-1].backup
-            # It may have been merged since.
+            # The backup may have been merged into another one since it was verified.
             until = next((one.until for one in backups if one.stands_for(newest)), None)
             tried = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
             typer.echo("\n".join(tried.lines))

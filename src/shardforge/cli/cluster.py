@@ -222,7 +222,10 @@ def _active_members(remote: Remote) -> set[int]:
 
 
 def _ask_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
-    """Return a key rotation's goal, whether it is done, and what it is waiting for. Goal 0 starts a new rotation."""
+    """Poll a key rotation, or start one if `goal` is 0.
+
+    Returns the goal that identifies the rotation, whether it is done, and what it is waiting for.
+    """
     goal, done, obstacle = msgspec.msgpack.decode(remote.ask("key.rotate", msgspec.msgpack.encode(goal)))[:3]
     return goal, done, obstacle
 

@@ -1,8 +1,12 @@
 """The supervisor of `shardforge start --processes N`, which runs several nodes on one machine.
 
-The supervisor opens the listening sockets, forks the node processes, links each to the first process, and restarts any
-that exit. It runs no SQL and stores no data. Clients that connect while the first process restarts wait in the socket's
-accept queue.
+The supervisor opens the listening sockets, forks the node processes, and restarts any that exit. It runs no SQL and
+stores no data. The first process accepts the clients and hands them to the others, over socket pairs (*links*) that the
+supervisor creates. Clients that connect while the first process restarts wait in the socket's accept queue.
+
+Each process has a control socket to the supervisor, its *line* (see `process` for the messages). Shutdown has three
+steps: LINGER makes the processes report that they are unready, DRAIN makes them disconnect their clients, and SIGTERM
+stops them.
 
 A forked child already has all modules loaded, so a restart takes a fraction of a second. To make forking safe, the
 supervisor has no event loop. Its only threads write its messages and read its configuration, and they reset themselves
@@ -126,7 +130,7 @@ class Process:
             for sock in (ours, *(other.line for other in others), *(s for other in others for s in other.sockets)):
                 if sock is not None and sock not in self.sockets:
                     sock.close()  # otherwise children would not detect the parent's exit
-            with contextlib.suppress(OSError):  # without this file, the process name is unchanged
+            with contextlib.suppress(OSError):  # on failure, the process just keeps its name
                 Path("/proc/self/comm").write_text(f"shardforge {self.number}", encoding="ascii")
             code = run_process(self.config, launch, seeds, self.sockets, machine, self.siblings, theirs)
         except BaseException:  # noqa: BLE001  # must not unwind into the parent's frames
@@ -199,7 +203,10 @@ class Machine:
         self._node = _node_in(path)
         """The node id of the first process, or 0 if it is not yet known."""
         self._later = [other for other in self._others if not (self._node and other.number in folders)]
-        """Processes that start only once they can join through the first one. The rest hold shards that it may need."""
+        """New processes, which start only once the first process is serving, because they join the cluster through it.
+
+        Existing processes start at once, because they hold shards that the first process may need.
+        """
         self._has_served = False
         self._stopping = False
         self._exit_code = 0
@@ -318,7 +325,10 @@ class Machine:
             self._introduce(process)
 
     def _introduce(self, process: Process) -> None:
-        """Link a newly ready process to the first one, which hands it clients. If it is the first, link it to all."""
+        """Link a newly ready process to the first process, which hands it clients.
+
+        If the first process itself has become ready, link it to all the others.
+        """
         if process.surplus:
             log.info("process %d is moving its replicas away: the machine now has fewer processes", process.number)
         elif process is not self._first:

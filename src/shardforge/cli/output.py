@@ -13,9 +13,9 @@ from shardforge.errors import DatabaseError
 
 EXIT_UNUSABLE = 2
 EXIT_SUPERSEDED = 78
-"""Another process has taken over this node's id, so a supervisor should not restart this one.
+"""The exit code (EX_CONFIG in sysexits.h) when another process has taken over this node's id.
 
-EX_CONFIG in sysexits.h.
+A supervisor should not restart the node after this code.
 """
 
 ConfigOption = Annotated[Path | None, typer.Option("--config", help="The configuration file, such as shardforge.toml.")]

@@ -36,18 +36,24 @@ READY = b"r"
 LINK = b"l"
 """From the parent: carries a socket connected to another process."""
 EXITED = b"x"
-"""From the parent: the process with this incarnation number has exited."""
+"""From the parent: a sibling process has exited. The number is its incarnation, which identifies that run of it."""
 LINGER = b"u"
-"""From the parent: report unready for a while (`Node.linger`). To the parent: the maximum seconds, or 0 when done."""
+"""From the parent: keep serving, but report unready for a while (`Node.linger`).
+
+To the parent: the number is the maximum seconds that this will take, or 0 when it is done.
+"""
 DRAIN = b"d"
 """From the parent: disconnect the clients but keep serving shards. To the parent: the clients are gone."""
 
 EXIT_LEFT = 10
-"""The node has left its cluster."""
+"""The exit code of a node that has left its cluster."""
 EXIT_ORPHANED = 11
 RETRY_SECONDS = 0.5
 GATHER_SECONDS = 2.0
-"""How long the first process holds new clients while the others start. Otherwise a whole pool would connect to it."""
+"""How long the first process holds new clients while the other processes start.
+
+Without this delay, all connections of an application's pool would end up on the first process.
+"""
 
 log = logging.getLogger("shardforge.machine")
 
@@ -138,7 +144,9 @@ class Child:
         return self._server.client_count() + (FULL_LEADER if self._node.host.turns.gathers_most else 0)
 
     def _is_spared(self) -> bool:
-        """Whether the machine is large enough to reserve this process, on which all others wait for snapshots."""
+        """Whether the machine has enough processes to keep clients off this one, on which all others wait for
+        snapshots.
+        """
         return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
 
     def _join(self, link: socket.socket) -> None:

@@ -48,7 +48,10 @@ class Remote:
     node: SecurityConfig = field(default_factory=SecurityConfig)
     """A node's TLS settings. A command that has a node's certificate needs no password."""
     key: Callable[[], str] = str
-    """Reads the cluster key, which also replaces a password. A callable, since the key may rotate during a command."""
+    """Returns the cluster key, which also makes a password unnecessary.
+
+    It is a callable because the key may be rotated during a command.
+    """
 
     def target(self) -> Target:
         """Return the target for a gRPC client."""

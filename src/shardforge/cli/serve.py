@@ -92,7 +92,7 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
 
 
 def say_why_slow() -> None:
-    """If this is the plain build, log why. pip hides the output of a successful build."""
+    """If this is the plain (uncompiled) build, log why, because pip hides the output of a successful installation."""
     note, slow = resources.files("shardforge") / "why_plain.txt", "this is the plain build, which is about half as fast"
     if note.is_file():
         log.warning("%s, because it could not be compiled: %s", slow, note.read_text(encoding="utf-8"))

@@ -29,9 +29,9 @@ LONGEST_SECONDS: Final = 86400.0
 PATIENCE_SECONDS: Final = 30.0
 """How long a request is retried after transient errors, such as while the cluster replaces a lost node."""
 LONG_SECONDS: Final = 3.0
-"""A slower request made progress, so it resets the retry deadline.
+"""A request that ran for longer than this before failing has made progress, so it resets the retry deadline.
 
-Also the delay before a promotion reports its wait.
+This is also the delay before a promotion prints what it is waiting for.
 """
 _AGAIN_SECONDS: Final = 0.5
 _PASSING: Final = ("08006", "57P03", "57P01", "40001", "40003")

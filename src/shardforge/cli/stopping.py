@@ -26,7 +26,10 @@ EXIT_NEEDED: Final = 1
 PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 30.0
 SILENCE_SECONDS: Final = 60.0
-"""A node that is unresponsive for this long is hung. It cannot be queried, and only a restart lets it vote again."""
+"""A node that is unresponsive for this long is considered hung, and is allowed to stop.
+
+It cannot be queried, and only a restart lets it vote again.
+"""
 KNOCK_SECONDS: Final = 5.0
 _KNOCK: Final = struct.pack("!II", 8, 80877104)
 """The liveness probe, a PostgreSQL GSSENCRequest. Every node declines it with one byte, without TLS or a login."""
@@ -115,7 +118,10 @@ def _obstacle(remote: Remote, *, leave: bool, check: bool) -> str:
 
 
 def _knock(address: str) -> _ProbeResult:
-    """Probe whether the node's event loop is running. Certificate or name errors cannot make a live node look hung."""
+    """Probe whether the node's event loop is running.
+
+    The probe uses no TLS, so that a certificate or host name error cannot make a live node look hung.
+    """
     host, port = split_address(address)
     if is_wildcard(host):
         host = "::1" if ":" in host else "127.0.0.1"
