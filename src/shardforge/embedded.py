@@ -44,7 +44,10 @@ def open_database(
 
 
 def _directory(place: str | Path) -> Path:
-    """Return `place` as a data directory if it is unambiguously one, so that writes for a server never go there."""
+    """Return `place` as the path of a data directory. Raises: 22023 if it could also be a server's address.
+
+    Otherwise a mistyped address would send the application's writes to a new local database.
+    """
     text = os.fspath(place)
     first, slash, _ = text.partition("/")
     if not isinstance(place, str):
@@ -57,7 +60,8 @@ def _directory(place: str | Path) -> Path:
         is_clear = _FOLDER_NAME.fullmatch(first) is not None and (bool(slash) or Path(text).is_dir())
     if not is_clear:
         hint = 'Write a server as "host:5432" or "postgresql://...", and a directory as "./name" or "/path".'
-        raise QueryError("neither clearly a server nor a directory", "22023", hint=hint)  # it may hold a password
+        # Omit `place`, which may hold a password.
+        raise QueryError("neither clearly a server nor a directory", "22023", hint=hint)
     return Path(text)
 
 

@@ -176,7 +176,7 @@ def serialization_failure(detail: str = "", *, cause: str = "update") -> Transac
 
 
 def declared_dead() -> TransactionError:
-    """Return the error for any operation in a process that has been removed from the roster."""
+    """Return the error for any operation in a process that the cluster has removed from its list of live processes."""
     return TransactionError(
         "terminating connection because this node was cut off from the cluster", "57P01", hint="Connect again."
     )

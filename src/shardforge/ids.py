@@ -2,6 +2,8 @@
 
 A *node* is one running server. A *shard* is a half-open span of the key space, replicated by one Raft group. A
 *replica* is a shard's copy on a node. The code uses no synonyms for these, such as range, region or tablet.
+
+An *incarnation* is a number that a process gets each time it joins the cluster's list of live processes.
 """
 
 from typing import Final, NewType

@@ -23,7 +23,10 @@ from random import Random
 from typing import Final
 
 VARIABLE: Final = "TEST_SHARDFORGE_LIMITS"
-"""It does not start with `SHARDFORGE_`, because every release treats such a variable as a configuration key."""
+"""The environment variable that selects the limits to shrink.
+
+Its name does not start with `SHARDFORGE_`, because every release treats such a variable as a configuration key.
+"""
 CHOICE: Final = os.environ.get(VARIABLE, "")
 
 _shrunk: Final[dict[str, float]] = {}

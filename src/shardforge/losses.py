@@ -1,7 +1,8 @@
-"""Tracks the data that a command has omitted, guessed or changed. PURE.
+"""Tracks *losses*: data that a command has omitted, guessed or changed. PURE.
 
 A command that copies data succeeds only if all of it is copied intact, because scripts check exit codes and ignore
-warnings. The command adds each loss to a `Losses`, and calls `check` before it makes its result visible.
+warnings. The command adds each loss to a `Losses`, and calls `check` before it makes its result visible. `check` fails
+unless the user has accepted each kind of loss with a command-line option.
 """
 
 from __future__ import annotations

@@ -162,7 +162,7 @@ class Network(Protocol):
         ...
 
     def send_back(self, node: NodeId, frame: bytes) -> None:
-        """Like `send`, for a frame that only responds to the node's frames. Order is not guaranteed."""
+        """Like `send`, for a frame that is only a response to that node's frames. Such frames can be reordered."""
         ...
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> Future[bytes]:

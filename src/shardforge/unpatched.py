@@ -1,8 +1,9 @@
 """Clocks, sleep, randomness and sockets that keep working when a user's test mocks the standard library.
 
-An embedded node shares its process with such tests. `mock.patch` and pytest-socket replace a module attribute, so a
-reference taken earlier is safe. freezegun also replaces every module's reference to Python's usual clocks, and
-time-machine replaces the wall clock inside the interpreter.
+An embedded node shares its process with such tests. `mock.patch` and pytest-socket replace a module attribute, so this
+module takes its references at import time. That is not enough for clocks: freezegun also replaces every module's
+reference to Python's usual clocks, and time-machine replaces the wall clock inside the interpreter. The clocks here
+therefore call `clock_gettime`, and the wall clock calls it directly in the C library.
 """
 
 from __future__ import annotations

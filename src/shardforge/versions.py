@@ -1,11 +1,15 @@
 """Defines the cluster version, which controls what nodes can send and store (docs/internals/upgrades.md). PURE.
 
+Each process has a `VersionGate`, which code checks before it uses a new format:
+
     if host.gate.allows(NewCall.since):
         ...  # the new message, command or stored form
 
-Only senders and writers check the gate. Readers accept both formats, because they may learn of a new version late. The
-version is distributed in the controller's address book. Before it is raised, each member *pins* its data directory to
-the new version.
+Only senders and writers check the gate. Readers accept both formats, because they may learn of a new version late.
+
+The controller distributes the version in its *address book*, the list of members that every node stores. It raises the
+version in two steps. First it proposes the new version, and each member *pins* its data directory to that version, so
+that older releases refuse to open the directory. Only then is the version raised.
 
 Invariant: no gate allows a version until every member's data directory rejects the releases that lack that version.
 """
@@ -38,7 +42,7 @@ OLDEST: Final = min(ClusterVersion)
 NEWEST: Final = max(ClusterVersion)
 
 type Age = tuple[int, int]
-"""Orders the address books of all controllers. A larger value is newer."""
+"""The position of an address book in the order of all books, across controllers. A larger value is newer."""
 
 
 def knows(release: str, version: ClusterVersion) -> bool:
@@ -71,9 +75,12 @@ class VersionState(NamedTuple):
 
     version: ClusterVersion
     pinned: ClusterVersion
-    """Releases that lack this version refuse to open the data directory. It exceeds `version` during a raise."""
+    """Releases that lack this version refuse to open the data directory.
+
+    It exceeds `version` while that is being raised.
+    """
     pinned_at: Age = (0, 0)
-    """The newest address book that requested a pin above `version`."""
+    """The `Age` of the newest address book that requested a pin above `version`."""
 
     @classmethod
     def at(cls, version: ClusterVersion) -> VersionState:
