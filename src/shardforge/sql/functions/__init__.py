@@ -7,6 +7,9 @@ in this package, so a new module does not have to be listed anywhere.
 Functions take and return Python values, with None for NULL. A strict function is never called with None. A function
 accesses the clock, the settings, the session and the catalog through its `EvalContext`.
 
+A function that runs for long must not block the event loop. It calls `yield_point`, iterates with `each`, or processes
+long text in slices with `sliced`.
+
 PURE, and so is every module of the package.
 """
 

@@ -1,4 +1,7 @@
-"""Functions and operators of bit strings. Source: PostgreSQL 15, section 9.6, and src/backend/utils/adt/varbit.c."""
+"""Functions and operators of bit strings, which are represented as Python strings of "0" and "1".
+
+Source: PostgreSQL 15, section 9.6, and src/backend/utils/adt/varbit.c.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
 """Interfaces through which functions call the layers above: `EvalContext.settings`, `.session`, `.catalog`.
 
-Each protocol declares only the members that expressions use. Its docstring names the implementing class, which
-documents each method. A statement that runs on behalf of a session in another process receives substitute objects
-(`session.routing.stand_ins`).
+Each protocol declares only the members that expressions use. A protocol's docstring names the implementing class in
+parentheses, and that class documents each method. When a statement runs on behalf of a session in another process, it
+receives substitutes for the real objects (`session.routing.stand_ins`).
 
-This module is not compiled, so compiled code does not check these types at run time and accepts the substitutes.
+This module is not compiled with mypyc. Compiled code therefore does not check these types at run time, and accepts the
+substitutes.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ class FunctionSettings(TypeSettings, Protocol):
 
 
 class CatalogLookups(Protocol):
-    """Catalog lookups in one snapshot, using the session's search path (`CatalogFunctions`). None means NULL."""
+    """Catalog lookups in one snapshot, using the session's search path (`CatalogFunctions`).
+
+    A result of None means SQL NULL.
+    """
 
     @property
     def snapshot(self) -> CatalogSnapshot: ...
@@ -367,5 +371,6 @@ class _Sessionless(StoredTextSettings):
 SESSIONLESS: Final[Any] = _Sessionless()
 """A substitute for the settings, session and catalog where no session exists, as in an index expression.
 
-It provides the formats used for stored text, and `replica` is False. Accessing any other attribute is a bug.
+It provides the fixed formatting settings under which values are stored as text, and `replica` is False. Accessing any
+other attribute is a bug.
 """

@@ -1,9 +1,14 @@
 """Operator classes for inverted indexes (GIN, and GiST over the same types).
 
-An operator class extracts the terms of an indexed value. For each of its operators it also converts the other operand
-into a `TermQuery`: an index query that lists terms of which a matching row must have all or some. Rows found through
-the index are rechecked against the original condition, unless the class reports that the question is exact. A question
-may therefore produce false positives, but never false negatives. The question `None` matches every row.
+An inverted index maps *terms* to rows. A term is a byte string extracted from a value, such as an array element, a JSON
+key or a trigram. `term_class` returns the operator class of an index column, which does two things:
+
+1. When a row is written, `terms` extracts the terms of the indexed value.
+2. When the index is searched with an operator, `asks` converts the other operand into a *term query* (`TermQuery`),
+   which lists terms of which a matching row must have all or some. The term query `None` matches every row.
+
+A term query may produce false positives, but never false negatives. Rows found through the index are therefore
+rechecked against the original condition, unless the class reports that the term query is exact.
 
 Source: PostgreSQL 15, src/backend/access/gin/ginarrayproc.c, utils/adt/jsonb_gin.c, contrib/pg_trgm/trgm_gin.c.
 """
@@ -34,7 +39,7 @@ if TYPE_CHECKING:
     from shardforge.sql.types.json.jsonpath import PathNode
 
 TERM_BYTES_MAX: Final = 128
-"""Longer terms are stored as a digest."""
+"""A term longer than this is stored as a prefix followed by a digest of the whole term."""
 _SHORT_KINDS: Final = frozenset(
     "bool date enum float4 float8 int2 int4 int8 interval oid time timestamp timetz uuid".split()
 )
@@ -68,11 +73,11 @@ class Some(NamedTuple):
 
 TermQuery = Term | Between | Some | None
 type TermQueryBuilder = Callable[[Any, Any], TermQuery]
-"""Builds the question for an operator from the EvalContext and the non-indexed operand."""
+"""Builds the term query for an operator from the EvalContext and the non-indexed operand."""
 
 
 def every(parts: Iterable[TermQuery]) -> TermQuery:
-    """The conjunction of questions."""
+    """Combine term queries with AND."""
     known = tuple(dict.fromkeys(part for part in parts if part is not None))
     bounds = [part for part in known if isinstance(part, Between)]
     if len(bounds) == len(known) and len({part.column for part in bounds}) == 1:
@@ -81,7 +86,7 @@ def every(parts: Iterable[TermQuery]) -> TermQuery:
 
 
 def either(parts: Iterable[TermQuery]) -> TermQuery:
-    """The disjunction of questions."""
+    """Combine term queries with OR."""
     known = tuple(dict.fromkeys(parts))
     return None if None in known else known[0] if len(known) == 1 else Some(1, known)
 
@@ -93,7 +98,7 @@ class TermClass:
     terms: Callable[[Any], Iterable[bytes]]
     asks: Mapping[tuple[str, int], TermQueryBuilder] = field(default_factory=dict)
     is_exact: Callable[[Any], bool] | None = None
-    """Whether the operand is a plain disjunction of terms, so that rows with any of them need no recheck."""
+    """Given the non-indexed operand, returns whether it is a plain OR of terms, whose matches need no recheck."""
 
 
 def _short(term: bytes, kept: int = 1) -> bytes:
@@ -158,7 +163,11 @@ _DEPTH_MAX: Final = 50
 
 @dataclass(frozen=True, slots=True)
 class _JsonPaths:
-    """Converts jsonpath to questions. With `has_keys`, terms are keys and scalars instead of whole paths."""
+    """Converts a jsonpath to a term query.
+
+    With `has_keys` (jsonb_ops), each key and each scalar is a term. Otherwise (jsonb_path_ops), a term is a digest of a
+    scalar and the keys that lead to it.
+    """
 
     has_keys: bool
 
@@ -231,7 +240,7 @@ def _array(type_oid: int) -> TermClass:
         return [_short(encode((item,))) for item in value.elements if item is not None]
 
     def of_query(tree: tuple[Any, ...], depth: int = 0) -> TermQuery:
-        """Convert an intarray query_int to a question."""
+        """Convert an intarray query_int to a term query."""
         if tree[0] == "word":
             return Term(encode((int(tree[1]),)))
         if tree[0] == "!" or depth > _DEPTH_MAX:
@@ -268,9 +277,11 @@ _HSTORE: Final = TermClass(
 
 
 def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
-    """Build a btree_gin class, in which a value is its own term.
+    """Build a btree_gin class, in which each value has a single term: its key encoding.
 
-    `asks` is keyed by operator symbol, because the planner maps each comparison function to its symbol.
+    `asks` is keyed by operator symbol, because the planner maps each comparison function to its symbol. With
+    `sorted_terms`, a long value keeps `TERM_BYTES_MAX` bytes before its digest, so that range conditions can use the
+    index.
     """
     encode = key_encoder([(type_oid, False, False)])
 
@@ -383,7 +394,7 @@ def _above(_context: Any, path: str) -> TermQuery:
 
 
 def _matching(context: Any, query: str) -> TermQuery:
-    """Return the question for descendants of the literal labels at the start of a pattern."""
+    """Return a term query for all paths that start with the leading literal labels of an lquery pattern."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
     return _below(context, ".".join(plain))
 

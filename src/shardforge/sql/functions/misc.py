@@ -25,7 +25,7 @@ from shardforge.sql.types.values import Array, Record
 
 _ROW_HEAD: Final = 24
 _SHORT_MAX: Final = 126
-"""The longest value with a one-byte length header. Longer values have a four-byte header."""
+"""The size in bytes of the longest value with a one-byte length header. Longer values have a four-byte header."""
 
 
 @implements("pg_typeof", typed=True)

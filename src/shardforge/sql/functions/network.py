@@ -152,7 +152,8 @@ def _abbreviated_v6(raw: bytes, length: int) -> str:
 def _counted_zeros(words: list[int]) -> tuple[int, int]:
     """Return the start and length of the run of zero words to omit.
 
-    A run that is not the longest so far is added to the count of the next run.
+    The count is reset only after a run that is the longest so far. A shorter run is therefore counted together with the
+    next one.
     """
     best, start, count = (0, 0), 0, 0
     for place, word in enumerate([*words, 1]):

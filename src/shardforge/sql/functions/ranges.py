@@ -1,8 +1,9 @@
 """Functions and operators of ranges and multiranges.
 
-A range is treated as a multirange with one member, so a single function implements an operator for all four
-combinations of operand types. Source: PostgreSQL 15, section 9.20;
-src/backend/utils/adt/{rangetypes,multirangetypes}.c.
+Both are first converted to `Parts`, a sorted sequence of non-empty ranges, so a single function implements an operator
+for all four combinations of operand types. A `Bounds` object compares the endpoints of one range type.
+
+Source: PostgreSQL 15, section 9.20; src/backend/utils/adt/{rangetypes,multirangetypes}.c.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """TABLESAMPLE predicates, which decide whether a row is in the sample.
 
-The binder calls them by the names of PostgreSQL's two sampling handlers. Storage has no heap pages, so SYSTEM samples
-individual rows, as BERNOULLI does.
+Storage has no heap pages, so SYSTEM samples individual rows, as BERNOULLI does. The predicates borrow the names of
+PostgreSQL's two sampling handlers. For either method, the binder calls tsm_system_handler if the query has REPEATABLE,
+and otherwise tsm_bernoulli_handler. The latter also validates the row count of SYSTEM_ROWS.
 
 Source: PostgreSQL 15, src/backend/access/tablesample/{bernoulli,system}.c.
 """
@@ -50,7 +51,10 @@ def _is_drawn(context: EvalContext, percent: float | None) -> bool:
 
 @implements("tsm_system_handler")
 def is_drawn_again(percent: float | None, place: Tid, seed: float | None) -> bool:
-    """Sample for REPEATABLE: the same seed selects the same rows as long as the table is unchanged."""
+    """Decide whether a row is in a REPEATABLE sample, by hashing its ctid (`place`) with the seed.
+
+    The same seed selects the same rows as long as the table is unchanged.
+    """
     if seed is None:
         raise QueryError("TABLESAMPLE REPEATABLE parameter cannot be null", "2202G")
     return hash_bytes(struct.pack("<Qd", place.number, seed)) % _DRAWS < _share(percent) * _DRAWS

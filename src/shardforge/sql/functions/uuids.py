@@ -20,11 +20,11 @@ from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.types.values import Interval
 
 _FRACTIONS: Final = 1 << 12
-"""The number of sub-millisecond fractions in a version 7 UUID."""
+"""A version 7 UUID divides each millisecond into this many steps."""
 _STEP_NS: Final = 1_000_000 // _FRACTIONS + 1
 _VARIANT: Final = 0b10
 _GREGORIAN_TO_2000_US: Final = 12_219_292_800_000_000 + UNIX_EPOCH_TO_2000_US
-"""The epoch of version 1 UUIDs is 1582-10-15."""
+"""Microseconds from 1582-10-15, the epoch of version 1 UUIDs, to 2000-01-01."""
 
 
 @implements("gen_random_uuid", "pg_random_uuid", "uuid_generate_v4")

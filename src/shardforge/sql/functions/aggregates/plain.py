@@ -51,9 +51,12 @@ class AggregateImplementation:
     strict: bool = True
     needs_context: bool = False
     folds: bool = False
-    """The state is about the size of one value. Other aggregates with wide results are assumed to retain all input."""
+    """Whether the state stays about the size of one value.
+
+    If not, and the result type is wide, the executor assumes that the state retains all input.
+    """
     many: Callable[[Any, Sequence[Any]], Any] | None = None
-    """Applies `step` to a state and several values in order. None of the values is NULL."""
+    """An optional fast path that has the effect of calling `step` for each of several non-NULL values."""
 
 
 type AggregateFactory = Callable[[tuple[int, ...], int], AggregateImplementation | None]
@@ -224,7 +227,10 @@ def _extreme(
 
 
 def extreme_in(order: Order, oid: int, *, greatest: bool) -> AggregateImplementation:
-    """Build min or max for a text ordering. It picks the value whose key the ordinary min or max would pick."""
+    """Build max (if `greatest`) or min for values whose text is compared in the sort order `order`.
+
+    The result is the value whose sort key the ordinary min or max would pick.
+    """
     better, key = operator.gt if greatest else operator.lt, comparable(order, oid)
     if key_type(oid) == oids.RECORD:  # rows may differ in field types, which the record functions reject
         pick = record_larger if greatest else record_smaller

@@ -53,10 +53,10 @@ class GrowingFrame:
         self.progress = progress
         """The state before `rows`, if known. In that case `previous` is None."""
         self.result: tuple[Any, ...] = ()
-        """The aggregate's value, once it has been computed. Peers share it."""
+        """A one-element tuple with the aggregate's value, or () until it is computed. Peer rows share it."""
 
     def unfolded(self) -> tuple[Progress | None, list[GrowingFrame]]:
-        """Return the last known state and the frames that follow it, up to and including this one."""
+        """Return the last computed state, and the frames whose rows must still be aggregated, oldest first."""
         frames = [self]
         while (previous := frames[-1].previous) is not None:
             frames.append(previous)

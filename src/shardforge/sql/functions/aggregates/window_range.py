@@ -97,7 +97,10 @@ class RangeBounds:
         self._is_date = type_oid == oids.DATE
 
     def value(self, value: Any) -> Any:
-        """The value to which offsets are added. A date counts as its midnight."""
+        """Convert a row's value to the type to which offsets are added.
+
+        Only a date changes: it becomes its midnight.
+        """
         return moment_of_date(None, value) if self._is_date and value is not None else value
 
     def key(self, value: Any) -> Any:

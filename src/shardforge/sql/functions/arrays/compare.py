@@ -1,4 +1,4 @@
-"""Array functions that compare elements: equality, order, containment, search, and ANY/ALL.
+"""Array functions that compare elements: equality, order, containment and search.
 
 Elements are compared by their type's sort key. For `=` and `<`, NULL elements equal each other and sort last. For
 containment and overlap they match nothing. Source: PostgreSQL 15, sections 9.19 and 9.24.
@@ -259,6 +259,3 @@ def width_bucket_array(arg_types: tuple[int, ...], _result_type: int) -> Callabl
         return bisect_right(thresholds.elements, key(value), key=key)
 
     return call
-
-
-# ANY and ALL ------------------------------------------------------------------------------------------

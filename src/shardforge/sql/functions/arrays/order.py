@@ -1,4 +1,9 @@
-"""Functions that rearrange an array along its first dimension. Source: PostgreSQL 18, section 9.19."""
+"""Functions that rearrange an array along its first dimension: reverse, shuffle, sample and sort.
+
+An *item* is an entry of that dimension: an element, or a subarray if the array is multidimensional.
+
+Source: PostgreSQL 18, section 9.19.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ def _length(array: Array) -> int:
 
 
 def _picked(array: Array, places: Iterable[int]) -> Array:
-    """Return the items at these positions of the first dimension. An item is an element or a subarray."""
+    """Return an array of the items at these 0-based positions."""
     width, elements = prod(array.dims[1:]), array.elements
     taken = frozen(elements[at] for place in places for at in range(place * width, (place + 1) * width))
     return Array(taken, (len(taken) // width, *array.dims[1:]), array.lower) if taken else EMPTY
@@ -81,6 +86,6 @@ def array_sort(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., A
 
 
 def array_sort_in(order: Order, oid: int) -> Callable[..., Array]:
-    """Build an `array_sort` for a text ordering."""
+    """Build an `array_sort` that compares text in the sort order `order`."""
     keys_of = value_key(order, oid)
     return lambda array, *options: _picked(array, _sorted_places(keys_of(array), key_type(oid), *options))

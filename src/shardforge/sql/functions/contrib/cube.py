@@ -1,5 +1,7 @@
 """Functions and operators of extension cube.
 
+A cube is a tuple of corners, each a tuple of coordinates. A point has one corner, and a box has two opposite corners.
+
 Source: PostgreSQL 15, contrib/cube/cube.c.
 """
 

@@ -1,4 +1,7 @@
-"""Extension hstore. Source: PostgreSQL 15, contrib/hstore/hstore_op.c."""
+"""Functions and operators of extension hstore. A value is a sequence of (key, value) pairs.
+
+Source: PostgreSQL 15, contrib/hstore/hstore_op.c.
+"""
 
 from __future__ import annotations
 

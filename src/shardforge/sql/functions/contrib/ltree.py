@@ -1,4 +1,7 @@
-"""Extension ltree. Source: PostgreSQL 15, contrib/ltree/{ltree_op,_ltree_op}.c."""
+"""Functions and operators of extension ltree. A path is a string of labels separated by dots.
+
+Source: PostgreSQL 15, contrib/ltree/{ltree_op,_ltree_op}.c.
+"""
 
 from __future__ import annotations
 

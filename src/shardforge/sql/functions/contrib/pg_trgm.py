@@ -1,5 +1,9 @@
 """Extension pg_trgm: text similarity based on trigrams, which the code calls pieces.
 
+A text is case-folded and split into words. Each word is padded with two blanks in front and one behind, and every three
+consecutive characters form a trigram. The similarity of two texts is the fraction of trigrams that they share. Trigram
+indexes (`inverted`) also use this module to analyze LIKE patterns and regular expressions.
+
 Source: PostgreSQL 15, contrib/pg_trgm/trgm_op.c.
 """
 
@@ -45,7 +49,7 @@ _LIMITS: Final = {
 
 
 class _Words(NamedTuple):
-    """The rules for splitting text into words."""
+    """The rules for splitting text into words: case folding, and patterns for words and the gaps between them."""
 
     fold: Callable[[str], str]
     word: re.Pattern[str]
@@ -249,7 +253,7 @@ def limit(context: EvalContext, name: str) -> float:
 def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> None:
     """Register `%` and `<->` for one similarity measure, plus commutators for the word measures.
 
-    `ctype` is the name suffix of the LC_CTYPE variant.
+    `ctype` is appended to the registered names: "_ascii" for the variants used under LC_CTYPE C, and otherwise "".
     """
     setting = f"pg_trgm.{name}_threshold"
 

@@ -1,6 +1,8 @@
 """Parses OpenPGP public and secret keys, and uses them to encrypt and decrypt session keys.
 
-As in PostgreSQL, the caller's keys are trusted: signatures are not verified, and expiry is ignored.
+A session key is the random symmetric key that encrypts the data of one message (see `pgp_messages`). Each public-key
+algorithm is a subclass of `Scheme`. As in PostgreSQL, the caller's keys are trusted: signatures are not verified, and
+expiry is ignored.
 
 Source: RFC 9580, sections 5.1 and 5.5; the IETF's "Post-Quantum Cryptography in OpenPGP" for ML-KEM.
 """
@@ -48,7 +50,8 @@ _BITS_MAX: Final = 16384
 class Scheme(ABC):
     """A public-key algorithm, together with the public part of one key.
 
-    `named` is the byte that identifies the data's cipher, in packets that have such a byte.
+    Some packets store the one-byte ID of the data's cipher with the session key. In the methods, `named` is that byte,
+    and `is_named` is whether the packet has it.
     """
 
     @abstractmethod
@@ -238,7 +241,7 @@ _SCHEMES: Final[dict[int, Callable[[Reader], Scheme]]] = {
     35: partial(_Montgomery, 32, hybrid=True),
     36: partial(_Montgomery, 56, hybrid=True),
 }
-"""The algorithms that can encrypt."""
+"""The public-key algorithms that can encrypt, by OpenPGP algorithm ID."""
 
 
 # ---------------------------------------------------------------- keys
@@ -253,19 +256,19 @@ class Key:
     scheme: Scheme
     public: bytes
     secret: bytes
-    """The remainder of the key packet. Empty for a public key."""
+    """The rest of the key packet: the secret part, which a password may protect. Empty for a public key."""
     for_encryption: bool
     """False if the key's signatures assign it another purpose or revoke it."""
     revoked: bool = False
 
     @property
     def version(self) -> int:
-        """4 or 6."""
+        """The version of the key packet: 4 or 6."""
         return self.public[0]
 
     @property
     def fingerprint(self) -> bytes:
-        """The digest of its public part."""
+        """The digest of the key's public part."""
         if self.version == 6:
             return hashlib.sha256(b"\x9b" + len(self.public).to_bytes(4) + self.public).digest()
         return hashlib.sha1(b"\x99" + len(self.public).to_bytes(2) + self.public, usedforsecurity=False).digest()

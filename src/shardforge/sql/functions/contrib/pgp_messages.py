@@ -1,4 +1,7 @@
-"""Encrypts and decrypts OpenPGP messages with a password or a public key.
+"""Encrypts and decrypts OpenPGP messages with a password or a public key, for the SQL functions in `pgp`.
+
+A message's data is encrypted with a symmetric *session key*. The packets before the data let a recipient recover that
+key from a password or with a secret key. Decryption tries each such packet in turn.
 
 Messages are written in the format that PostgreSQL writes (RFC 4880). RFC 9580 messages can also be read. The ciphers
 come from the `cryptography` library. Existing OpenPGP libraries are unsuitable: they reject expired keys and old

@@ -32,7 +32,7 @@ class Options:
     s2k_count: int = 65536
     s2k_digest_algo: int = 8
     s2k_cipher_algo: int = 0
-    """0 means the same cipher as for the data."""
+    """The cipher that encrypts the session key with the password. 0 means the same cipher as for the data."""
     unicode_mode: int = 0
 
 

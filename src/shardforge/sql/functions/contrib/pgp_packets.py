@@ -21,7 +21,7 @@ from shardforge.sql.functions.strings.encoding import digested
 from shardforge.sql.functions.strings.text import concatenate
 
 ARGON2_MEMORY_MAX: Final = 1 << 20
-"""In kilobytes."""
+"""The most memory, in kilobytes, that deriving a key with Argon2 may use."""
 
 
 def corrupt() -> QueryError:
@@ -125,7 +125,7 @@ class Symmetric(NamedTuple):
         return self._with_key_stream(encrypt, data, start)
 
     def decrypted(self, key: bytes, data: bytes, start: bytes = b"") -> bytes:
-        """The inverse of `encrypted`. The key stream of each block is the encryption of the block before."""
+        """Decrypt in CFB mode. The key stream of each block is the encryption of the previous ciphertext block."""
         if len(key) != self.key_size:
             raise corrupt()
         encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update

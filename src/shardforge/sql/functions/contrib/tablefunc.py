@@ -1,7 +1,10 @@
 """Extension tablefunc: pivot tables (crosstab), tree traversal (connectby) and normal random numbers.
 
-The functions receive queries as text and run them through `TEXT_ROWS` (`routines.provided`). All values are converted
-through their text form, as in PostgreSQL. Source: PostgreSQL 15, contrib/tablefunc/tablefunc.c.
+crosstab and connectby run SQL that is built from their arguments, by calling the internal routine `TEXT_ROWS` (defined
+in `routines.provided`). All values are converted through their text form, as in PostgreSQL. The result columns come
+from the call's column definition list, so the callable is built by `table_reader`.
+
+Source: PostgreSQL 15, contrib/tablefunc/tablefunc.c.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ def _rows(context: EvalContext, query: str, width: int) -> Iterator[Texts]:
 
 
 def _crosstab(context: EvalContext, width: int, query: str, categories: str | int = 0) -> Iterator[Texts]:
-    """Yield one row for each run of consecutive input rows with the same name, followed by their values."""
+    """Yield a row for each run of consecutive input rows with the same name: that name, then the run's values."""
     if isinstance(categories, str):
         yield from _by_category(context, width, query, categories)
         return

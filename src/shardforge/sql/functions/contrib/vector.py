@@ -1,4 +1,7 @@
-"""Functions of extension vector. They use numpy, which is imported when a plan first needs one of them."""
+"""Registers the functions of extension vector, which `types.contrib.vector_math` implements with numpy.
+
+That module is imported only when a plan first needs one of the functions.
+"""
 
 from __future__ import annotations
 

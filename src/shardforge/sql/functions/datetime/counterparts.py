@@ -1,9 +1,11 @@
 """Converts among date, timestamp and timestamptz, so that keys of one type can be looked up by another.
 
-The types are ranked in that order, from "earlier" to "later". A mixed comparison converts the value of the earlier type
-to the later type, in the session's time zone. In that direction each value has exactly one counterpart (equal value),
-and order is preserved. In the opposite direction a value has zero, one or two counterparts, because clock changes make
-local times missing or ambiguous.
+The types are ranked date, timestamp, timestamptz. Here "earlier" and "later" refer to this ranking, not to time. A
+comparison of two different types converts the value of the earlier type to the later type, in the session's time zone.
+
+A *counterpart* of a value is a value of another type that compares equal to it. In a later type, each value has exactly
+one counterpart, and the conversion preserves order. In an earlier type, a value has zero, one or two counterparts,
+because clock changes make local times missing or ambiguous.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ _LATER: Final[dict[tuple[int, int], Conversion]] = {
     (oids.TIMESTAMP, oids.TIMESTAMPTZ): moment_of_local,
 }
 _DAYS_AROUND: Final = range(-2, 3)
-"""No zone changes its offset twice within this many days."""
+"""The days around a timestamp at which `_offsets` samples a zone. No zone changes its offset twice in this span."""
 
 
 def are_mixed(one: int, other: int) -> bool:
@@ -56,7 +58,7 @@ def _offsets(ctx: EvalContext, moment: int) -> set[int]:
 
 
 def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tuple[int, ...]:
-    """Every value of an earlier type that equals `value`."""
+    """Return every value of the earlier type `target` that equals `value`, which is of type `source`."""
     locals_: tuple[int, ...] = (value,)
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         times = sorted(value + offset for offset in _offsets(ctx, value))
@@ -68,9 +70,10 @@ def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tupl
 
 
 def limit(ctx: EvalContext, source: int, target: int, value: int, *, low: bool) -> int:
-    """Return a lower bound for values of an earlier type that are >= `value`.
+    """Convert a range bound `value` of type `source` to a bound in the earlier type `target`.
 
-    If `low` is False, return an upper bound for the values that are <= `value`.
+    With `low`, the result is a lower bound for all values that are >= `value`. Otherwise it is an upper bound for all
+    values that are <= `value`.
     """
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         value += min(_offsets(ctx, value)) if low else max(_offsets(ctx, value))

@@ -285,7 +285,7 @@ def _with_ordinal(moment: _Moment, node: TemplateNode) -> str:
 
 
 def _writer(node: TemplateNode, interval: bool) -> _Writer | None:
-    """The writer of a field; None for a literal character."""
+    """Return the function that formats a template field, or None if the node is a literal character."""
     if node.kind is not NodeKind.FIELD:
         return None
     if interval and node.name in _CALENDAR_NUMBERS:

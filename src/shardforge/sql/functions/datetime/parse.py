@@ -1,8 +1,13 @@
 """to_date and to_timestamp, which parse text according to a template.
 
-Outside FX mode, as in PostgreSQL 12 and later, a separator or space in the template matches at most one separator or
-space in the text, spaces around fields are skipped, and a literal matches any character. Source: PostgreSQL 15, section
-9.8, and DCH_from_char and do_to_timestamp of src/backend/utils/adt/formatting.c.
+Parsing has two steps. `_Reader` walks the template and the text together and collects the raw field values. `Reading`
+then combines them into a date, a time and a zone offset, and checks their ranges.
+
+Unless the template has the FX (fixed format) modifier, matching is lenient, as in PostgreSQL 12 and later: a separator
+or space in the template matches at most one separator or space in the text, spaces around fields are skipped, and a
+literal matches any character.
+
+Source: PostgreSQL 15, section 9.8, and DCH_from_char and do_to_timestamp of src/backend/utils/adt/formatting.c.
 """
 
 from __future__ import annotations
@@ -109,6 +114,7 @@ class _Reader:
         self.zone_sign = 0
         self.abbreviation = ""
         self.skipped = 0
+        """Characters skipped since the last field, minus those that the template accounts for."""
 
     def run(self) -> None:
         exact = self.standard
@@ -274,7 +280,7 @@ class _Reader:
         self.at = match.end()
 
     def ends_before_digits(self, position: int) -> bool:
-        """Whether the template node after a field cannot be mistaken for more of the field's digits."""
+        """Whether the field at `position` is not directly followed by digits, so that it can have any width."""
         if self.nodes[position].ordinal or position + 1 == len(self.nodes):
             return True
         following = self.nodes[position + 1]
@@ -320,7 +326,7 @@ class _Reader:
         return value, used
 
     def word(self, node: TemplateNode, names: Sequence[str]) -> int:
-        """The index of the name that comes next in the text."""
+        """Consume the first of `names` that comes next in the text, ignoring case, and return its index."""
         rest = self.text[self.at : self.at + max(map(len, names))].lower()
         for index, name in enumerate(names):
             if rest.startswith(name.lower()):

@@ -43,7 +43,10 @@ class NodeKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TemplateNode:
-    """A field (`text` is its keyword as written) or a literal character."""
+    """A field (`text` is its keyword as written) or a literal character.
+
+    `fill` and `translated` record the prefixes FM and TM, and `ordinal` the suffix TH or th.
+    """
 
     kind: NodeKind
     text: str

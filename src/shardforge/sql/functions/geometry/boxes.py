@@ -1,5 +1,7 @@
 """Functions and operators of box and circle.
 
+A box is (upper right corner, lower left corner), and a circle is (center, radius).
+
 Source: PostgreSQL 15, section 9.11, and src/backend/utils/adt/geo_ops.c.
 """
 

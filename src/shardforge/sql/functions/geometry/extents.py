@@ -1,4 +1,7 @@
-"""The horizontal extents of shapes, for indexes that sort them by their left edge."""
+"""Computes the extent (range of x coordinates) of a shape, for indexes that sort shapes by their left edge.
+
+Geometric operators compare with a tolerance, so `least` and `greatest` widen an edge enough to miss no match.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ def _of_circle(circle: Circle) -> Extent:
 
 
 def _of_cube(cube: Cube) -> Extent:
-    """A zero-dimensional cube is contained in every cube, so it has no usable extent and gets NaN."""
+    """Return a cube's range in its first dimension.
+
+    A zero-dimensional cube is contained in every cube, so it has no usable extent and gets NaN.
+    """
     return ranges(cube)[0] if cube[0] else (math.nan, math.nan)
 
 
@@ -50,5 +56,5 @@ def least(edge: float) -> float:
 
 
 def greatest(edge: float) -> float:
-    """The greatest coordinate that operators treat as equal to an edge. NaN, the largest of all, stays NaN."""
+    """The greatest coordinate that operators treat as equal to an edge. NaN stays NaN, which sorts last."""
     return edge + EPSILON + _ROUNDING * abs(edge)

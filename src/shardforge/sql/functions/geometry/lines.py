@@ -1,5 +1,7 @@
 """Functions and operators of point, line and lseg.
 
+A point is (x, y), a line is the coefficients (A, B, C) of Ax + By + C = 0, and a segment is a pair of points.
+
 Source: PostgreSQL 15, section 9.11, and src/backend/utils/adt/geo_ops.c.
 """
 
@@ -38,7 +40,7 @@ from shardforge.sql.types.geometry import VERTICAL, Line, Point, Segment, line_t
 
 
 def or_none(found: tuple[float, Point]) -> Point | None:
-    """Return the closest point, or None if the distance is NaN."""
+    """Return the point of a (distance, closest point) pair, or None if the distance is NaN."""
     return None if math.isnan(found[0]) else found[1]
 
 

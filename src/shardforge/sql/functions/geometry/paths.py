@@ -1,5 +1,7 @@
 """Functions and operators of path and polygon.
 
+A path is (whether it is closed, its points), and a polygon is a sequence of points.
+
 Source: PostgreSQL 15, section 9.11, and src/backend/utils/adt/geo_ops.c.
 """
 

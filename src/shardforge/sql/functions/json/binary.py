@@ -1,7 +1,9 @@
 """Accessors for jsonb: -> ->> #> #>>, containment, existence, elements, keys and casts to scalars.
 
-The trees inside Jsonb values are shared between values and never modified. Source: PostgreSQL 15, section 9.16, and
-src/backend/utils/adt/jsonb_op.c, jsonb_util.c (JsonbDeepContains).
+A *tree* is the parsed form of a `Jsonb` value: nested dicts, lists and scalars. Trees are shared between values and
+never modified.
+
+Source: PostgreSQL 15, section 9.16, and src/backend/utils/adt/jsonb_op.c, jsonb_util.c (JsonbDeepContains).
 """
 
 from __future__ import annotations

@@ -119,7 +119,10 @@ class _Change(enum.Enum):
 
 
 class _Setter:
-    """Applies one change at the end of a path."""
+    """Follows a path into a tree, and returns a copy with one change applied where the path ends.
+
+    `level` is the index of the path element that a method handles.
+    """
 
     def __init__(self, path: Sequence[str | None], new: JsonTree, change: _Change) -> None:
         self.path = path
@@ -194,7 +197,10 @@ class _Setter:
         return spliced(tree, index, index + 1, self.new)
 
     def beyond(self, tree: list[JsonTree], found: int, index: int, level: int) -> JsonTree:
-        """Subscript assignment past the end fills the gap with nulls."""
+        """Assign to an index outside the array.
+
+        Past the end, the gap is filled with nulls. Before the start is an error.
+        """
         if index < 0:
             raise QueryError(f"path element at position {level + 1} is out of range: {found}", "22023")
         item = self.new if level == len(self.path) - 1 else self.missing(level + 1)

@@ -1,6 +1,8 @@
 """Dates and times in jsonpath: parsing them from strings, converting them to SQL values, and comparison.
 
-A `DateTimeItem` is a jsonpath item of any of the five date and time types.
+A `DateTimeItem`, which function names call a *moment*, is a jsonpath item of any of the five date and time types. Its
+*kind* is the name of that type. Converting or comparing between a kind with a time zone and one without needs the
+session's zone, so it fails if no `context` is passed.
 
 Source: PostgreSQL 15, src/backend/utils/adt/jsonpath_exec.c (executeDateTimeMethod, compareDatetime).
 """
@@ -64,7 +66,7 @@ KINDS: Final = {
 }
 _OIDS: Final = {kind: oid for oid, kind in KINDS.items()}
 METHOD_KINDS: Final = {kind.replace("tz", "_tz"): kind for kind in _OIDS}
-"""The methods that convert to one fixed kind, regardless of which kind the string contains."""
+"""Maps methods such as .time_tz() to the kind that they return. Only .datetime() takes the kind from the string."""
 _SOURCES: Final = {
     **dict.fromkeys(("date", "timestamp", "timestamptz"), ("date", "timestamp", "timestamptz")),
     "time": (*_OF_DAY, "timestamp", "timestamptz"),

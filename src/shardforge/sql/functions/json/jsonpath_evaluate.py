@@ -94,13 +94,19 @@ class Evaluator:
         self.variables = variables
         self.lax = path.lax
         self.forgiving = path.lax
+        """Whether structural errors are ignored: always in lax mode, and in strict mode after a .** step."""
         self.current: JsonTree = None
         self.by_text = not path.has_keyvalue
         """Whether the next `$` can seek in the stored text without a full parse. .keyvalue() needs the tree."""
         self.base = (root, 0)
-        """The base object for .keyvalue() ids, and its number: 0 for the root, 1 for variables, then pairs."""
+        """The object from whose start .keyvalue() measures offsets to build ids, and that object's number.
+
+        The root document is number 0, and the variables are number 1. Each pair that .keyvalue() generates gets the
+        next number, from `pairs`.
+        """
         self.pairs = 2
         self.sizes: list[int] = []
+        """The lengths of the arrays that are being subscripted, innermost last. `last` is computed from it."""
 
     def run(self) -> Iterator[JsonTree]:
         """Lazily yield the items that the path selects, until it ends or an error is raised."""
@@ -151,10 +157,11 @@ class Evaluator:
         self.base = base
 
     def enter(self, steps: Sequence[PathNode]) -> tuple[int, JsonTree]:
-        """Start a path at `$`, parsing only the member that its leading keys select.
+        """Start a path at `$`, and return the index of the next step and the item to apply it to.
 
-        Returns the index of the next step and that member. Later paths use the full tree, because inside a filter they
-        would parse their member again for each item.
+        For the first such path, the leading keys are looked up in the stored text, and only the member that they select
+        is parsed. Later paths start from the fully parsed tree: they may be inside a filter, where a partial parse
+        would be repeated for each item.
         """
         at, document = 1, self.root
         if self.by_text:

@@ -99,4 +99,4 @@ CONVERSIONS: Final[dict[str, Callable[[str, JsonTree, Sequence[Decimal]], JsonTr
     "boolean": _boolean,
     "string": _string,
 }
-"""Each takes the method's name, the item and the method's arguments."""
+"""The implementation of each method. It is called with the method's name, the item and the method's arguments."""

@@ -182,7 +182,7 @@ def _from_float(low: int, high: int, name: str) -> Callable[[float], int]:
         if not math.isfinite(value):
             raise out_of_range(name)
         rounded = round(value)
-        # The bound is checked on the double, where the largest bigint is 2^63 itself.
+        # Check the bound on the exact integer: as a double, the largest bigint rounds up to 2^63.
         if not low <= rounded <= high:
             raise out_of_range(name)
         return rounded

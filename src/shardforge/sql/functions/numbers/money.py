@@ -1,4 +1,7 @@
-"""Functions and operators of money. Source: PostgreSQL 15, src/backend/utils/adt/cash.c."""
+"""Functions and operators of money, which is represented as an integer number of cents.
+
+Source: PostgreSQL 15, src/backend/utils/adt/cash.c.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""to_char for numbers: format pictures of 9, 0, separators, signs, Roman numerals and exponents.
+"""to_char for numbers. A *picture* is the format string, such as 'FM999G990D00'.
+
+`parse_picture` parses it, the number is rounded and printed as plain digits, and `_Writer` then copies those digits
+into the picture's positions. Pictures can also have separators, signs, Roman numerals and exponents.
 
 This is a step-by-step port of PostgreSQL's formatter, because its output in edge cases (FM with trailing zeros, signs
 next to blanks, overflow shown as #) follows from its implementation rather than from a rule. The locale is C: the group
@@ -60,7 +63,7 @@ _ROMAN = (
     (1, "I"),
 )
 Node = tuple[str, bool]
-"""A keyword (True) or a literal character (False)."""
+"""One element of a picture: (text, True) for a keyword, or (character, False) for a literal."""
 
 
 def _syntax(message: str) -> QueryError:
@@ -69,7 +72,11 @@ def _syntax(message: str) -> QueryError:
 
 @dataclass(slots=True)
 class Picture:
-    """A parsed format: its nodes, and the properties that apply to the whole number (NUMDesc)."""
+    """A parsed format: its nodes, and the properties that apply to the whole number (PostgreSQL's NUMDesc).
+
+    `pre` and `post` count the digit positions before and after the decimal point, and `multi` those after V. Most flags
+    record that a keyword occurs, such as `fill` for FM, `bracket` for PR and `shifted` for V.
+    """
 
     nodes: list[Node] = field(default_factory=Pile)
     pre: int = 0

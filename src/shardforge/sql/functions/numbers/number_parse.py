@@ -1,4 +1,4 @@
-"""to_number, which parses a number according to a format picture, as leniently as PostgreSQL does.
+"""to_number, which parses a number according to a format string (a *picture*), as leniently as PostgreSQL does.
 
 Like `number_format`, this is a step-by-step port, because the input that PostgreSQL accepts follows from its
 implementation rather than from a rule.
@@ -67,7 +67,7 @@ class _Reader:
                 self._digit(keyword)
                 return True
             case "," | "G":
-                # No position counts as inside the number here, so FM ignores separators.
+                # Consume a comma, unless the picture has FM. With FM, a separator pattern consumes nothing.
                 return not self.picture.fill and char == ","
             case "L":
                 self._skip(1)

@@ -13,7 +13,9 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.numeric import EXACT
 
 _DIGITS_AT_ONCE: Final = 500
-"""Converting between int and Decimal takes quadratic time, so a long number is generated in chunks."""
+"""Long random numbers are generated in chunks of this many digits, because converting between int and Decimal takes
+quadratic time.
+"""
 
 
 @implements("drandom", context=True)

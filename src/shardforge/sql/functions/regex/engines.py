@@ -1,11 +1,11 @@
-"""Regular expression engines with bounded matching time.
+"""Regular expression engines with bounded matching time, among which `translate` chooses.
 
-Python's `re` backtracks, so even a short pattern can take exponential time. RE2 runs in time linear in the text, but
-supports neither backreferences nor lookaround. Patterns that need them use the `regex` library, which also backtracks
-but releases the GIL and has a timeout.
+Python's `re` backtracks, so even a short pattern can take exponential time. `Linear` wraps RE2, which runs in time
+linear in the text, but supports neither backreferences nor lookaround. Patterns that need them use `Backtracking`,
+which wraps the `regex` library. That library also backtracks, but releases the GIL and has a timeout.
 
-Patterns are given in the syntax of `re`, as `regex_parser` writes them. A dot matches every character. All positions
-are in characters.
+Patterns are given in the syntax of `re`, as `regex_parser` writes them. A dot matches every character. Callers give and
+receive positions in characters. RE2 works on UTF-8 bytes, so `Subject` converts the offsets.
 """
 
 from __future__ import annotations
@@ -80,7 +80,10 @@ class Match:
 
 NEAR: Final = 1_000
 PLACES_KEPT: Final = 4
-"""The number of cached positions. Finding a group's bounds alternates between a match's start, middle and end."""
+"""The number of positions that a `Subject` caches.
+
+Several are needed, because locating a group alternates between a match's start, middle and end.
+"""
 
 
 class Subject:
@@ -94,7 +97,10 @@ class Subject:
         self._places = [[0, 0]]
         """Recently used positions, each as [character offset, byte offset]."""
         self.slow = len(self.data) > LARGE_TEXT
-        """Whether the next search is likely to be slow, judging by the previous one."""
+        """Whether the next search should run on a thread.
+
+        It is predicted from the size of the text, and then from the previous search.
+        """
 
     def byte(self, character: int) -> int:
         """Convert a character offset to a byte offset."""
@@ -117,7 +123,11 @@ class Subject:
         return place[0]
 
     def _near(self, wanted: int, unit: int) -> list[int]:
-        """Return the nearest cached position to count from. A distant one is copied, so that it stays cached."""
+        """Return the cached position nearest to `wanted`, which the caller then moves to `wanted`.
+
+        `unit` is 0 for a character offset and 1 for a byte offset. If the nearest position is more than `NEAR` away, a
+        copy is added to the cache and returned, so that the original stays cached.
+        """
         places = self._places
         place = places[0] if len(places) == 1 else min(places, key=lambda known: abs(known[unit] - wanted))
         if abs(place[unit] - wanted) > NEAR:
@@ -188,7 +198,10 @@ class Linear:
         return _asked(self._longest, re2._Anchor.UNANCHORED, subject, 0, len(subject.data))[0] != _NOWHERE
 
     def search(self, subject: Subject, start: int, *, longest: bool) -> Span | None:
-        """Return the leftmost match at or after `start`: the longest one there, or else the shortest."""
+        """Return the span of the leftmost match at or after `start`, or None.
+
+        Of the matches that begin there, it is the longest if `longest` is set, and otherwise the shortest.
+        """
         found = _asked(self._longest, re2._Anchor.UNANCHORED, subject, subject.byte(start), len(subject.data))[0]
         if found == _NOWHERE:
             return None
@@ -254,7 +267,10 @@ class Backtracking:
         return _limited(self._first.search, text) is not None
 
     def search(self, text: str, start: int, *, longest: bool) -> list[Span] | None:
-        """Return the spans of the leftmost match at or after `start`: the longest one there, or else any."""
+        """Return the spans of the leftmost match at or after `start` and of its groups, or None.
+
+        Of the matches that begin there, it is the longest if `longest` is set, and otherwise the first one found.
+        """
         found = _limited((self._longest if longest else self._first).search, text, start)
         return None if found is None else list(found.regs)
 

@@ -1,12 +1,20 @@
 """Computes the spans of capture groups within a match, following PostgreSQL's rules ("dissection").
 
-The algorithm only needs to test whether a subexpression matches a substring. In a concatenation, the left part gets the
-longest text (or the shortest, if it is non-greedy) for which the right part still matches the rest. In an alternation,
-the first matching branch wins. A repeated group captures its last repetition. A backreference is assumed to match any
-text until it is reached, and if it then differs from its group, the next candidate is tried.
+`translate` uses this where the matching engine could assign groups differently. `tree_of` builds a tree of
+subexpressions when the pattern is compiled. Once an engine has found a match, `Dissection` divides the matched text
+among the tree's nodes, from the root down:
+
+- In a concatenation, the left part gets the longest text (or the shortest, if it is non-greedy) for which the right
+  part still matches the rest.
+- In an alternation, the first matching branch wins.
+- A repeated group captures its last repetition.
+- A backreference is assumed to match any text until it is reached. If it then differs from its group, the next possible
+  division is tried.
+
+The algorithm thus only needs to test whether a subexpression matches a substring.
 
 The tree has the same shape as PostgreSQL's, because the shape determines which parts are concatenated. Adjacent parts
-that have no groups and the same greediness are merged into one.
+that have no groups and the same greediness are merged into one. Here `.` is concatenation and `*` is repetition:
 
     (\\w+?)(?:-(\\w+))?      ->      (\\w+?)  .  ( * ( -  .  (\\w+) ) )
 
@@ -27,14 +35,14 @@ from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
 STEPS_MAX: Final = 10_000_000
 """The maximum number of steps (matcher calls) spent on dissecting one match."""
 _CHARACTERS_A_STEP: Final = 500
-"""RE2 scans this many characters in a time equal to the overhead of one call."""
+"""Scanning this many characters counts as one step, because it takes RE2 as long as the overhead of one call."""
 
 MIXED, _GROUP, _REFERENCE = 4, 8, 16
 """Flags for what a subtree contains: parts with mixed greediness, groups, and backreferences."""
 _PREFERENCE: Final = LONGER | SHORTER
 _ANY_TEXT: Final = Part(".", 0, None)
 _CONTEXTUAL: Final = ("(", r"\A", r"\Z")
-"""The prefixes of atoms whose match depends on context: constraints and backreferences."""
+"""The prefixes of atoms whose match depends on context: constraints (anchors, lookaround) and backreferences."""
 _UNREACHED: Final = "(?:|(?!)(?P=unreached))"
 _UNSET: Final = (-1, -1)
 
@@ -54,7 +62,7 @@ class Tree:
     children: tuple[Tree, ...] = ()
     group: int = 0
     quantified: Part = _ANY_TEXT
-    """The bounds of a repetition or a backreference."""
+    """For a repetition or a backreference, the parsed part that holds its minimum and maximum counts."""
 
     @cached_property
     def linear(self) -> Linear | None:
@@ -335,7 +343,7 @@ class Dissection:
         return tree.linear.fits(self._subject, begin, end)
 
     def ends(self, tree: Tree, begin: int, limit: int) -> Iterator[int]:
-        """The possible ends of a part that starts at `begin`, the preferred one first."""
+        """Yield the positions up to `limit` at which a match of `tree` from `begin` can end, in order of preference."""
         if tree.linear is None:
             yield from sorted(self._reached(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
             return

@@ -1,10 +1,15 @@
 """Matches PostgreSQL's regular expressions using `re`, RE2 or the `regex` library.
 
-All engines agree on whether a text matches, but not on where a match ends. PostgreSQL takes the longest match of the
-whole expression (the shortest if the first quantifier is non-greedy), whereas Python takes the first one that
-backtracking finds. `re` is therefore used only where both must agree and where it cannot be slow: on short texts, for
-patterns with at most one quantifier that can backtrack. `engines` handles all other cases. Submatches agree as long as
-branches cannot compete. Where they could differ, `submatches` dissects the match.
+`compile_regex` parses a pattern into a `Regex`, which picks an engine for each text. All engines agree on whether a
+text matches, but not on where a match ends. PostgreSQL takes the longest match of the whole expression (the shortest if
+the first quantifier is non-greedy), whereas Python takes the first one that backtracking finds.
+
+`re` is therefore used only where both rules must give the same match and where it cannot be slow: on short texts, for
+patterns with at most one quantifier that can backtrack. All other cases use RE2 or `regex`, through `engines`.
+
+An engine's capture groups (submatches) can also differ from PostgreSQL's, for example if several alternatives match at
+the same position. For such patterns, `submatches` recomputes the groups by PostgreSQL's rules, which is called
+*dissection*.
 
 Source: PostgreSQL 15, chapter 9.7.3.
 """
@@ -39,7 +44,7 @@ from shardforge.sql.types.regex_alphabet import NATURAL
 from shardforge.sql.types.regex_parser import SHORTER, UNDER_C, invalid, parse_regex
 
 SHORT = 500
-"""The text length that `re` searches within a millisecond, even in the worst case, given one choice point."""
+"""The longest text that `re` is used for. With one quantifier that can backtrack, the worst case is a millisecond."""
 CHOICES_MAX = 1
 
 
@@ -62,7 +67,7 @@ class Regex:
         self._direct = root.fixed or longest_first or root.ends_text
         """Whether the first match that backtracking finds has the same span as PostgreSQL's match."""
         self._ambiguous = root.mixed or root.competing or bool(self._tree.flags & MIXED)
-        """Whether its submatches could differ from PostgreSQL's."""
+        """Whether the engine's capture groups could differ from PostgreSQL's."""
 
     @cached_property
     def _for_short_texts(self) -> re.Pattern[str]:
@@ -165,6 +170,9 @@ def compile_regex(source: str, options: str = "") -> Regex:
 
 
 def for_re2(source: str, options: str) -> str | None:
-    """Translate an expression to RE2 syntax for testing untranslated texts. None if RE2 does not support it."""
+    """Translate an expression to RE2 syntax, or return None if RE2 does not support it.
+
+    The result is for testing texts as they are, without the conversion that `Regex._translated` applies.
+    """
     found = linear(parse_regex(source, options, NATURAL).root.text)
     return None if found is None else found.source

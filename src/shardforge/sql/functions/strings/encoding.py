@@ -92,7 +92,11 @@ def decode_base64(text: str) -> bytes:
 
 
 def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
-    """Decode a group of symbols. Returns its bits and the bytes per group, which the first "=" reduces."""
+    """Decode up to four base64 symbols. Returns their bits and the new value of `kept`.
+
+    `kept` is the number of bytes that a group decodes to. It is 3 until the first "=", which lowers it to 1 or 2 for
+    this group and all later ones.
+    """
     bits = 0
     for position, char in enumerate(symbols):
         if char == "=" and kept == 3:

@@ -174,7 +174,10 @@ def like_by_keys(text: str, pattern: str, key: Callable[[str], bytes]) -> bool:
 
 
 def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str], bytes], least: int) -> Iterator[int]:
-    """Yield the ends of substrings with the sort key `wanted`. Ignorable characters make any length possible."""
+    """Yield the end of each substring that begins at one of `starts` and has the sort key `wanted`.
+
+    Every end from `least` on is tried, because a collation may ignore characters, so a match can have any length.
+    """
     for start in starts:
         for end in range(max(start, least), len(text) + 1) if start < len(text) else ():
             yield_point()
@@ -183,7 +186,10 @@ def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str]
 
 
 def _unfinished(pattern: str) -> Matcher:
-    """Match a pattern that ends in a lone escape: raise an error if matching reaches it, else return False."""
+    """Return a matcher for a pattern that ended in a lone escape character, which the caller has removed.
+
+    The matcher raises an error if matching gets as far as the escape, and otherwise returns False.
+    """
     reaches = like_matcher(sliced.enclosed("", [pattern], "", "_%"))
 
     def match(text: str) -> bool:

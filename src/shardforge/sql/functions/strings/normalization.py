@@ -42,7 +42,10 @@ def normalize(text: str, name: str) -> str:
 
 
 def _by_age(text: str) -> Iterator[tuple[str, bool]]:
-    """Split a text into runs, flagging characters newer than the tables of `letters`, which stay unchanged."""
+    """Split a text into (part, is newer) pairs.
+
+    A character is newer if it is missing from the Unicode version of `letters`. Such characters are not normalized.
+    """
     start = 0
     for known in sliced.split(letters.without_newer(text), letters.NEWER):
         end = start + len(known)

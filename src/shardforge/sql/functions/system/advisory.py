@@ -1,7 +1,9 @@
 """Advisory lock functions: blocking or non-blocking, shared or exclusive, session- or transaction-level.
 
-`context.session.advisory` manages the locks. A row that has to wait is re-evaluated, but it still acquires and releases
-each lock only once. Source: PostgreSQL 15, chapter 9.27.10 and src/backend/utils/adt/lockfuncs.c.
+`context.session.advisory` manages the locks. If a call has to wait, the expressions of its row are evaluated again
+afterwards, but each lock is still acquired or released only once.
+
+Source: PostgreSQL 15, chapter 9.27.10 and src/backend/utils/adt/lockfuncs.c.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ implements("pg_conversion_is_visible", "pg_ts_parser_is_visible")(lambda oid: Tr
 
 @implements("pg_opclass_is_visible", "pg_opfamily_is_visible", context=True)
 def class_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the unqualified name resolves to this operator class or family. Those of extensions always do."""
+    """Whether the unqualified name resolves to this operator class or family. Always true if an extension owns it."""
     return oid in pgdata.EXTENSION_OIDS or context.catalog.object_is_visible(oid)
 
 
@@ -109,7 +109,10 @@ _forward(lambda catalog: catalog.object_is_visible, "pg_ts_config_is_visible", "
 
 @implements("pg_ts_template_is_visible", context=True)
 def template_is_visible(context: EvalContext, oid: int) -> bool | None:
-    """Whether the unqualified name resolves to this template. An extension's is visible if its dictionary is."""
+    """Whether the unqualified name resolves to this text search template.
+
+    The template of extension unaccent is visible if that extension's dictionary is.
+    """
     if oid not in TEMPLATES.values():
         return None
     return True if oid != TEMPLATES["unaccent"] else context.catalog.object_is_visible(UNACCENT)

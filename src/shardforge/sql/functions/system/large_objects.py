@@ -1,7 +1,7 @@
 """Large object functions, such as lo_create, lo_open and loread.
 
-They delegate to `context.session.large_objects`. All of them wait for storage, so they can be called only where a
-function is allowed to wait (`waiting`).
+They delegate to the async methods of `context.session.large_objects`. All of them wait for storage, by suspending the
+statement with `wait_here`, so they can be called only where a function is allowed to wait.
 
 Source: PostgreSQL 15, src/backend/libpq/be-fsstubs.c.
 """

@@ -1,5 +1,7 @@
 """Functions of pg_lsn, the control file and snapshots.
 
+The cluster has no single write-ahead log, so an LSN (log sequence number) is a timestamp in microseconds.
+
 Source: PostgreSQL 15, src/backend/utils/adt/{pg_lsn,xid8funcs}.c.
 """
 

@@ -48,7 +48,7 @@ _IN_SCHEMA: Final = {
     "text search parser": ("pg_ts_parser", "prs"),
     "text search template": ("pg_ts_template", "tmpl"),
 }
-"""The table of each kind, and the prefix of that table's columns."""
+"""The catalog table for each kind of object that belongs to a schema, and the prefix of that table's columns."""
 _OF_RELATION: Final = {
     "policy": ("pg_policy", "polname", "polrelid"),
     "rule": ("pg_rewrite", "rulename", "ev_class"),
@@ -73,7 +73,7 @@ _UNSUPPORTED: Final = (
 )
 _SQLSTATES: Final = {"database": "3D000", "schema": "3F000"}
 _FOR_ALL_ROLES: Final = {"pg_authid": "pg_roles", "pg_largeobject": "pg_largeobject_metadata"}
-"""Substitutes with the same oids that every role can read, for tables with restricted access."""
+"""For catalog tables with restricted access, a relation that has the same oids and that every role can read."""
 _DEFAULTS_FOR: Final = {"r": "tables", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
 
 

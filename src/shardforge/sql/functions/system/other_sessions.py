@@ -33,7 +33,10 @@ def check_may_interrupt(access: Access | None, user: str, *, terminate: bool) ->
 
 
 def _interruptible(session: FunctionHost, pid: int, *, terminate: bool) -> tuple[str, int] | None:
-    """Return a session's identity after checking permission, or warn and return None if absent. Raises: 42501."""
+    """Check that the current role may interrupt session `pid`, and return that session's identity. Raises: 42501.
+
+    If there is no such session, send a warning and return None.
+    """
     other = wait_here(session.backends.identify(pid))
     if other is None:
         session.notice("WARNING", "01000", f"PID {pid} is not a PostgreSQL backend process")

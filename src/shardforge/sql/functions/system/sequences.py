@@ -14,13 +14,18 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
 
 _NULL_WITHOUT_RIGHTS_SINCE: Final = 18
-"""Earlier PostgreSQL versions raise an error in pg_sequence_last_value if the role lacks the privilege."""
+"""From this PostgreSQL version on, pg_sequence_last_value returns NULL instead of an error if the role lacks the
+privilege.
+"""
 _PARAMETER_TYPES: Final = (oids.INT8, oids.INT8, oids.INT8, oids.INT8, oids.BOOL, oids.INT8, oids.OID)
 
 
 @implements("nextval_oid", context=True)
 def nextval(context: EvalContext, oid: int, for_identity: bool = False) -> int:
-    """The next value of a sequence. Only the binder can pass `for_identity`."""
+    """Return the next value of a sequence.
+
+    The binder passes `for_identity` for an identity column, which skips the privilege check. SQL cannot pass it.
+    """
     return context.catalog.nextval(oid, for_identity)
 
 
@@ -45,7 +50,9 @@ def lastval(context: EvalContext) -> int:
 
 @implements("pg_sequence_last_value", context=True)
 def last_value(context: EvalContext, oid: int) -> int | None:
-    """The last value that any session obtained from a sequence, or NULL if there was none since it was set."""
+    """The last value that any session obtained from a sequence, or NULL if none was obtained since its position was
+    set.
+    """
     refuses = context.catalog.snapshot.database.postgresql_version < _NULL_WITHOUT_RIGHTS_SINCE
     sequence = context.catalog.sequence(oid, "Ur" if refuses else "")
     position = readable_positions(context.session.virtual_context(), [sequence], "Ur").get(oid)

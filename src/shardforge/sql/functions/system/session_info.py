@@ -176,7 +176,10 @@ def pg_notification_queue_usage(context: EvalContext) -> float:
 
 @implements("pg_last_xact_replay_timestamp", context=True)
 def last_replayed(context: EvalContext) -> int | None:
-    """The timestamp up to which a standby cluster has replayed, or a follower's read timestamp. Otherwise NULL."""
+    """Return the timestamp up to which a standby cluster has replayed changes, or at which a follower reads.
+
+    The result is NULL in all other cases.
+    """
     instance = context.session.instance
     follower, replayed = instance.stale_store, instance.replayed_us
     if follower is not None:

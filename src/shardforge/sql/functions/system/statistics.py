@@ -157,6 +157,10 @@ def current_logfile(context: EvalContext, destination: str | None = None) -> Non
 
 @implements("pg_stat_file", "pg_stat_file_1arg", context=True)
 def stat_file(context: EvalContext, path: str, missing_ok: bool = False) -> NoReturn:
-    """Raises: 42501, 0A000. It fails only when called, because pgAdmin passes it pg_current_logfile's NULL."""
+    """Always fail, because SQL cannot access a node's files. Raises: 42501, 0A000.
+
+    The function is implemented so that queries can mention it. pgAdmin passes it the NULL result of pg_current_logfile,
+    in which case it is never called.
+    """
     check_call("pg_stat_file", context.session.access)
     raise unsupported("access to a node's files")

@@ -46,7 +46,7 @@ def current_snapshot(context: EvalContext) -> str:
 @implements("pg_xact_status", context=True)
 def transaction_status(context: EvalContext, number: int) -> str | None:
     """Return a transaction's status, or NULL if that is no longer known. Raises: 22023."""
-    number %= 2**64  # the older function takes a bigint
+    number %= 2**64  # txid_status, the older name, takes a signed bigint
     if xid_of(number) < LEAST:
         return Status.COMMITTED.value if xid_of(number) else None
     status = context.session.numbers.status(number)
@@ -57,7 +57,10 @@ def transaction_status(context: EvalContext, number: int) -> str | None:
 
 @implements("xid_age", context=True)
 def age(context: EvalContext, xid: int) -> int:
-    """Count the IDs assigned since an xid. Catalog rows have xid 0, whose age is 0 so as not to alert monitors."""
+    """Return the number of transaction IDs assigned since an xid.
+
+    Catalog rows have xid 0. Its age is reported as 0, so that monitoring tools do not raise alerts.
+    """
     if xid < LEAST:
         return 2**31 - 1 if xid else 0
     newest = context.session.numbers.newest()

@@ -1,4 +1,6 @@
-"""The functions that underlie PostgreSQL's system views. Here it is the reverse: they read the views.
+"""Functions such as pg_lock_status, on which PostgreSQL defines its system views.
+
+Here the dependency is reversed: `sql.virtual` generates the rows of the views, and these functions read those rows.
 
 Source: PostgreSQL 15, src/backend/catalog/system_views.sql.
 """

@@ -37,7 +37,7 @@ class Found(NamedTuple):
     passed_on: bool = False
     """Whether the lexeme is passed on to the next dictionary."""
     readings: tuple[Reading, ...] = ()
-    """Every decomposition of the word, for dictionaries that return several lexemes. `lexeme` is the first."""
+    """All ways to split the word into lexemes, for dictionaries that return several. `lexeme` is the first lexeme."""
 
     def lexemes(self) -> tuple[str, ...]:
         """The lexemes of all readings; none for a stop word."""
@@ -47,7 +47,10 @@ class Found(NamedTuple):
 
 
 type Fold = Callable[[str], str]
-"""A function that converts a word to lower case. It depends on the database's revision."""
+"""A function that converts a word to lower case.
+
+Which one is used depends on the database's LC_CTYPE and revision (the cluster version whose results it reproduces).
+"""
 type Dictionary = Callable[[str], Found | None]
 """A dictionary maps a word to its lexeme, or to None if it does not recognize the word."""
 
@@ -243,7 +246,10 @@ def dictionary(definition: Definition, fold: Fold = lower) -> Dictionary:
 
 
 class Dictionaries:
-    """The dictionary chain for one token kind. Results are cached per object, so equal chains share one object."""
+    """The dictionaries that are tried in order for one token kind.
+
+    `found_by` caches lookups per instance, so `dictionaries` returns the same instance for equal definitions.
+    """
 
     __slots__ = ("_each", "definitions")
 

@@ -1,6 +1,7 @@
 """Functions that build, modify and match tsvectors and tsqueries.
 
-A "place" is one occurrence of a lexeme, encoded as `position << 2 | weight`.
+A tsvector is a sorted sequence of (lexeme, places). A *place* is one occurrence of the lexeme, encoded as `position <<
+2 | weight`. A tsquery is represented by its text, which `parse_query` turns into a tree.
 
 Source: PostgreSQL 15, src/backend/tsearch/to_tsany.c, utils/adt/{tsvector_op,tsquery_op,tsquery_cleanup}.c.
 """
@@ -53,7 +54,11 @@ REMEMBERED_MAX: Final = 1_000
 
 
 def with_configuration(name: str, make: Callable[..., Any], *variants: str, by_oid: bool = True) -> None:
-    """Register both forms of a function: with an explicit configuration, and with the session's default."""
+    """Register `make` twice: with a configuration as the first SQL argument, and with the session's default.
+
+    The first form is omitted unless `by_oid` is set. `variants` are further name suffixes. Every name also gets an
+    "_ascii" variant for LC_CTYPE C.
+    """
 
     def make_under_c(config: Configuration, *args: Any) -> Any:
         return make(under_c(config), *args)
@@ -245,7 +250,11 @@ for _name, _compare in ordered():
 
 
 def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
-    """Remove stop words from a tree. Also return the phrase distance that they add on its left and right."""
+    """Remove stop words from a query tree, and return (tree, left gap, right gap).
+
+    The gaps are the phrase distances that removed words occupied at each end. The caller adds them to the distance of
+    an enclosing phrase operator.
+    """
     if isinstance(tree, Word):
         yield_point()
         return (None if tree is _STOP else tree), 0, 0
@@ -268,7 +277,7 @@ def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
 
 
 def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
-    """Join words with an operator. In a phrase, their distances are those in the text."""
+    """Join (query, position) pairs with an operator. A phrase operator's distance is the difference in position."""
     if not parts:
         return _STOP
     tree, last = parts[0]
@@ -280,7 +289,7 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
 
 
 def _any_reading(found: Found, weights: int, prefix: bool) -> Query:
-    """Build a query that matches if all lexemes of any one reading of the word are present."""
+    """Build the query for one word: an OR of its readings (ways to split it), each an AND of its lexemes."""
     alternatives = (
         _joined([(Word(lexeme, weights, prefix), 0) for lexeme in reading], "&")
         for reading in found.readings or ((found.lexeme,),)
@@ -345,7 +354,7 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
 
 
 def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
-    """Cache a query constructor, because its text repeats when it is a join column or a routine's variable."""
+    """Wrap a query constructor in a cache. The same text recurs when it is a join column or a routine's variable."""
     remembered = lru_cache(QUERIES_MAX)(make)
 
     def made(config: Configuration, text: str) -> str:

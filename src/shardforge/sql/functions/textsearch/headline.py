@@ -1,6 +1,9 @@
 """ts_headline, which returns the excerpt of a text that best shows a match, with query words highlighted.
 
-A cover is a shortest run of tokens that satisfies the query.
+1. The text is split into tokens (`_Piece`), each marked with the query words that it matches.
+2. `_covers` finds the *covers*: the shortest runs of tokens that satisfy the query.
+3. Each cover is resized to between MinWords and MaxWords, and the best one is shown. With MaxFragments, covers are
+   instead split into fragments, and the best few are shown.
 
 Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c (prsd_headline, mark_hl_words, mark_hl_fragments).
 """
@@ -69,7 +72,7 @@ def _kinds(aliases: str) -> frozenset[int]:
 
 
 _WHOLE: Final = _kinds("url numhword asciihword hword")
-"""Compound tokens. They are followed by their parts, which are shown instead."""
+"""The kinds of compound tokens. The parser also emits their parts, so the headline shows only the parts."""
 _TAG: Final = _kinds("tag")
 _BETWEEN: Final = _kinds("blank tag")
 _NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uint")

@@ -1,5 +1,9 @@
 """Finds the stems of a word using a word list and affix rules, and splits compound words.
 
+This implements the ispell dictionary template. Each affix rule that fits a word is undone, and the result is a stem if
+the word list has it with the rule's flag. A *role* is a position in a compound (first, middle or last) in which a stem
+or an affix is allowed.
+
 Source: PostgreSQL 15, section 12.6.5 of the manual; src/backend/tsearch/spell.c for the order of the results.
 """
 
@@ -126,9 +130,10 @@ class Spelling:
                 yield found + len(text) if is_suffix else at
 
     def _splits(self, word: str, start: int, beyond: int, known: dict[tuple[int, int], list[Reading]]) -> list[Reading]:
-        """Return the splits of `word[start:]` into stems and a remainder. The first stem extends past `beyond`.
+        """Return the ways to split `word[start:]` into stems followed by an unchecked remainder.
 
-        The split with the shortest stems comes first.
+        The first stem must extend past the index `beyond`. The split with the shortest stems comes first. `known`
+        memoizes the results.
         """
         if (start, beyond) in known:
             return known[start, beyond]

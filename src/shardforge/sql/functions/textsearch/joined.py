@@ -1,7 +1,8 @@
 """Lazy tsvector concatenation (`||`) and setweight.
 
-A search looks up only a few lexemes, so these operations are applied only to the entries of stored vectors that are
-actually read.
+A search looks up only a few lexemes. For stored vectors, these operations therefore return a view (a `LazyVector`) that
+concatenates or reweights only the entries that are looked up. A result larger than `LAZY_BYTES_MAX` is computed at
+once.
 
 Source: PostgreSQL 15, tsvector_concat in src/backend/utils/adt/tsvector_op.c.
 """

@@ -1,6 +1,7 @@
-"""Matches tsvectors against tsqueries, and ranks the matches.
+"""Matches tsvectors against tsqueries (`@@`), and ranks the matches (ts_rank and ts_rank_cd).
 
-A "place" is one occurrence of a lexeme, encoded as `position << 2 | weight`.
+A *place* is one occurrence of a lexeme, encoded as `position << 2 | weight`. AND, OR and NOT only test whether words
+are present. Below a phrase operator, each subquery is instead evaluated to the set of positions at which it matches.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsrank}.c.
 """
@@ -84,7 +85,7 @@ class _Found(NamedTuple):
 
 
 def _phrase(tree: Query, find: Find) -> _Found | None:
-    """The positions of part of a phrase; None when they are unknown because a word has no positions."""
+    """Return where a subquery of a phrase matches, or None if that is unknown because a word has no positions."""
     if isinstance(tree, Word):
         places = find(tree)
         return None if places == () else _Found(frozenset(place >> 2 for place in places or ()), False, 0)
@@ -166,7 +167,10 @@ def _ranked_words(query: str) -> list[Word]:
 
 @lru_cache(maxsize=64)
 def _one_for_each_lexeme(query: str) -> list[Word]:
-    """Of query words that differ only in weights or prefix flag, keep the last one, as `ts_rank` does."""
+    """Return one query word per lexeme.
+
+    Of words that differ only in weights or prefix flag, `ts_rank` uses the last.
+    """
     return [next(alike) for _, alike in groupby(each(_ranked_words(query)), lambda word: word.lexeme)]
 
 

@@ -1,7 +1,8 @@
 """The default text search parser, which splits text into tokens such as words, numbers, hosts and paths.
 
-At each position, the first matching token form wins, in the order listed in `_compiled`. Anything else is a blank. A
-hyphenated word is followed by its parts.
+The parser is one regular expression, built by `_compiled`, with a named alternative (a *form*) for each shape of token.
+At each position the first matching form wins, and anything else is a blank. A hyphenated word or a URL is followed by
+its parts.
 
 Source: PostgreSQL 15, src/backend/tsearch/wparser_def.c, which defines the token kinds.
 """
@@ -57,7 +58,11 @@ _patterns: dict[tuple[bool, bool], re.Pattern[str]] = {}
 
 
 def _pattern(*, hidden: bool, comments: bool) -> re.Pattern[str]:
-    """Return the token pattern. `hidden` means inside a script; `comments` that a comment terminator may follow."""
+    """Return the compiled token pattern for a parser state.
+
+    `hidden` is set inside a script or style element, whose content is not text. `comments` is cleared once no "-->"
+    remains, so that "<!--" no longer starts a comment.
+    """
     found = _patterns.get((hidden, comments))
     if found is None:
         # Compiling a pattern takes about 0.1 s on a slow machine.
@@ -98,7 +103,7 @@ def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
         rf"(?P<plain>(?![0-9]++[eE][+-]?[0-9]){word}{ended})",
         r"(?P<space>[^\w<+&~/.-][^\w<+&/-]*+(?![_" + signs + "]))",
         *markup,
-        r"(?P<script><(?i:script|style)\s)",  # an unterminated one still hides the text after it
+        r"(?P<script><(?i:script|style)\s)",  # a malformed opening tag still hides the text after it
         rf"(?P<entity>&(?:\#[xX][0-9a-fA-F]++|\#[0-9]++|[A-Za-z:_](?:{alnum}|[:_.-])*+);)",
         "(?P<protocol>[A-Za-z]++://)",
         r"(?P<sfloat>[0-9]++[eE][+-]?[0-9]++)",
@@ -154,7 +159,10 @@ def _matches(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[
 
 
 def _matches_in_windows(pattern: re.Pattern[str], text: str, at: int) -> Iterator[re.Match[str]]:
-    """Match in bounded windows, because `re` holds the GIL. Tokens that may be longer are matched on a thread."""
+    """Yield the matches in a long text, examining a bounded window at a time because `re` holds the GIL.
+
+    A token that may extend beyond the window is matched again on a thread.
+    """
     while found := pattern.match(text, at, at + sliced.SMALL):
         is_long = found.end() - at > sliced.SMALL // 2
         if is_long or (found.lastgroup in ("blank", "script") and _TAG_BEGINS.match(text, at)):

@@ -1,5 +1,7 @@
 """Converts text to lexemes under a configuration: tokenizes it, then applies each token's dictionaries.
 
+For speed, `words` splits a short text at spaces into *pieces*, and caches the result for each piece.
+
 Source: PostgreSQL 15, src/backend/tsearch/ts_parse.c (parsetext).
 """
 
@@ -37,10 +39,13 @@ from shardforge.sql.types.textsearch_names import (
 )
 
 _FOLDS_DOTTED_I: Final = 7
-"""The first database revision in which U+0130 is folded to i."""
+"""The first revision in which U+0130 is folded to i.
+
+A database's revision is the cluster version whose results it reproduces.
+"""
 _BYTES_OF_CHARACTER_MAX: Final = 4
 _PIECE: Final = re.compile(" ?[^ ]++")
-"""A run of non-spaces with its preceding space, which matters: a dot or tilde after a space starts no path."""
+"""Matches a piece. It includes the preceding space, because a dot or tilde after a space does not start a path."""
 _REMEMBERED_MAX: Final = 40
 """The maximum length of a piece whose words are cached."""
 _CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())

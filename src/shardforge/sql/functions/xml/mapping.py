@@ -38,7 +38,10 @@ class _Source(NamedTuple):
 
 
 class _Writer:
-    """Writes one result. The outermost element declares the namespaces and contains the schema, if requested."""
+    """Writes one result. The outermost element declares the namespaces and contains the schema, if requested.
+
+    In the methods, `described` is the text of the XML Schema, or "" if none was requested.
+    """
 
     def __init__(self, context: EvalContext, style: Style, *, with_data: bool, with_schema: bool) -> None:
         self._context, self._style = context, style

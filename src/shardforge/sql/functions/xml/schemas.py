@@ -55,7 +55,10 @@ _MANY: Final = ' minOccurs="0" maxOccurs="unbounded"'
 
 
 class Style(NamedTuple):
-    """The last three arguments of every mapping function. In a forest, no element encloses a table's rows."""
+    """The last three arguments of query_to_xml and related functions.
+
+    With `is_forest`, no element encloses the rows.
+    """
 
     with_nulls: bool
     is_forest: bool
