@@ -15,7 +15,7 @@ from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.pgdata.releases import VERSIONS
 from shardforge.sql.virtual.base import all_tables
 
-INTERRUPTIBLE = True  # the alarm may interrupt it: it uses only its statement and a catalog snapshot
+INTERRUPTIBLE = True  # the preemption timer may interrupt this code: it uses only its statement and a catalog snapshot
 
 _MODULES = (
     "activity",

@@ -76,7 +76,7 @@ def pg_stat_gssapi(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_locks")
 def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
-    """Every lock. Each has its holder's virtual transaction id, on which a transaction's locks can be joined."""
+    """All locks. Each row has its holder's virtual transaction id, so that a transaction's locks can be joined."""
     writers = {pid for pid, _, mode, granted in ctx.table_locks() if granted and mode > TableLockMode.ACCESS_SHARE}
     sessions = list(ctx.activity())
     names = {a.pid: f"{a.pid}/{(a.xact_start or 0) % 2**32}" for a in sessions}
@@ -98,7 +98,7 @@ def _own_id(pid: int, number: int) -> Record:
 
 
 def _locks(ctx: VirtualContext) -> Iterator[Record]:
-    """Table, row and advisory locks. Unlike here, PostgreSQL lists a row lock only while it is waited for."""
+    """Table, row and advisory locks. Granted row locks are listed too, whereas PostgreSQL lists only contended ones."""
     for pid, table, mode, granted in ctx.table_locks():
         yield {
             "locktype": "relation",
@@ -176,7 +176,11 @@ def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _login_rules(ctx: VirtualContext) -> tuple[Rule, ...]:
-    """The authentication rules. Automatic rules differ by role, so those for roles with a password are listed first."""
+    """Return the authentication rules.
+
+    Automatic rules depend on whether a role has a password. The stricter rules, for roles that have one, are listed
+    first.
+    """
     security, protected = ctx.live.now.security, [role for role in ctx.snapshot.roles() if role.verifier is not None]
     general = security.rules_for(protected=any(role.id == SUPERUSER for role in protected))
     strict, names = security.rules_for(protected=True), tuple(sorted(role.name for role in protected))

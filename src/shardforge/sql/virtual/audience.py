@@ -1,7 +1,10 @@
 """Determines which roles can see a row of information_schema.
 
-Cached rows are shared by all sessions. Each row therefore carries an *audience*, the roles that may see it, and a scan
-filters on that.
+Cached rows are shared by all sessions. A row generator therefore attaches an *audience* to each row: the roles that may
+see it. `seen_by` filters on the audience when the view is scanned.
+
+Privileges (`rights`) are strings of PostgreSQL's ACL letters, such as "r" for SELECT. An `access` of None is a
+superuser's.
 
 Source: PostgreSQL 15, chapter 37 of the manual.
 """
@@ -19,7 +22,7 @@ from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.roles import READ_ALL_DATA
 
 AUDIENCE: Final = "(audience)"
-"""The key of a record's audience. A record without one is visible to all roles."""
+"""The dictionary key under which a row stores its audience. A row without an audience is visible to all roles."""
 ANY_RIGHT: Final = OWNER_RIGHTS["r"]
 BEYOND_SELECT: Final = ANY_RIGHT.replace("r", "")
 
@@ -59,7 +62,10 @@ def holders(found: Securable, rights: str) -> Audience:
 def users(
     ctx: VirtualContext, relation: Table | View | Sequence | VirtualTable, rights: str, column: int = 0
 ) -> Audience | None:
-    """The `holders` of a relation or a column. A temporary relation is hidden from other sessions."""
+    """Return the audience of a relation or one of its columns: the owners, and roles with one of `rights`.
+
+    A temporary relation is hidden from other sessions. None means all roles.
+    """
     if isinstance(relation, VirtualTable):
         return Audience((SUPERUSER, READ_ALL_DATA)) if relation.name in FOR_SUPERUSERS else None
     schema = ctx.snapshot.qualified_name(relation)[0] if relation.temporary_session else ""
@@ -67,7 +73,7 @@ def users(
 
 
 def acts_as(ctx: VirtualContext, role: int) -> bool:
-    """Whether the current user has the privileges of a role. Only owners see the text of definitions."""
+    """Whether the current user has the privileges of a role. Views use this to show a definition only to its owner."""
     access = ctx.access
     return access is None or role in access.roles
 

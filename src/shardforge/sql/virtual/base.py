@@ -1,9 +1,14 @@
 """The registry of system catalog tables. Their columns come from a data file, and their rows from functions.
 
 `data/relations.tsv` lists PostgreSQL's catalog relations with their oid, kind and columns. A module of this package
-supplies a relation's rows with `@rows_of("pg_class")`, on a function that takes the context and yields one dictionary
-per row. A column missing from the dictionary is NULL. A relation in `EMPTY` has no rows by design. One that is neither
-registered nor in `EMPTY` does not exist.
+supplies a relation's rows with a generator function that takes the context and yields one dictionary (`Record`) per
+row. A column missing from the dictionary is NULL. There are two ways to register a generator:
+
+- `@rows_of("pg_locks")` runs it on every scan.
+- `@kept_rows_of("pg_class")` caches its rows (see `row_cache`). A table can have several such generators, called
+  *sections*, whose rows are concatenated.
+
+A relation in `EMPTY` has no rows by design. A relation that is neither registered nor in `EMPTY` does not exist.
 
 In the data file, a column or relation that exists only in some PostgreSQL versions ends with a version range, such as
 `16-`. The dictionaries contain the columns of all versions, and each version selects its own.
@@ -25,8 +30,8 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.audience import AUDIENCE, seen_by
 from shardforge.sql.virtual.row_cache import Divided, Section, find_rows, listed, printed
 
-INTERRUPTIBLE = False  # all sessions share its state
-CALLS_MAY_YIELD = True  # the alarm may interrupt its callees: it changes nothing while rows are generated
+INTERRUPTIBLE = False  # all sessions share this module's state
+CALLS_MAY_YIELD = True  # the preemption timer may interrupt its callees: nothing here changes while rows are generated
 
 Record = dict[str, Any]
 Make = Callable[[VirtualContext], Iterable[Record]]
@@ -162,7 +167,7 @@ def _generator(make: Make, names: list[str]) -> Rows:
             get = record.get
             if name and get(name) not in values:
                 continue
-            if not schema or get(schema) != "pg_toast":  # its tables appear only in pg_class
+            if not schema or get(schema) != "pg_toast":  # tables in pg_toast appear only in pg_class
                 yield tuple(map(get, names))
 
     return rows

@@ -61,7 +61,7 @@ def _may_read(access: Access | None, oid: int, column: int) -> bool:
 
 @rows_of("pg_statistic")
 def pg_statistic(ctx: VirtualContext) -> Iterator[Record]:
-    """The rows of pg_stats, identified by oids and with their lists in numbered slots."""
+    """The same statistics as pg_stats, with oids instead of names, and with the value lists in numbered slots."""
     for row in pg_stats(ctx):
         row.update(
             stainherit=False, stanullfrac=row["null_frac"], stawidth=row["avg_width"], stadistinct=row["n_distinct"]

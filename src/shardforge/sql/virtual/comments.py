@@ -61,7 +61,7 @@ def pg_description(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of("pg_description", by_relation=True)
 def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments of relations and of their parts."""
+    """The comments on relations and on their columns, indexes, constraints, policies, rules and triggers."""
     for relation in ctx.snapshot.relations():
         yield from _described(relation.id, CLASS, relation.comment)
         if isinstance(relation, (Table, View)):

@@ -1,4 +1,9 @@
-"""pg_depend and pg_shdepend: the dependencies between objects. pg_dump orders its output by pg_depend."""
+"""pg_depend and pg_shdepend: the dependencies between objects. pg_dump orders its output by pg_depend.
+
+The rows are derived from the object descriptors in the catalog snapshot. In each row, the first object depends on the
+second. The letters are PostgreSQL's dependency types: "n" normal, "a" automatic, "i" internal, "e" extension member,
+and "P" and "S" primary and secondary partition dependency.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +110,7 @@ def _depends(
 
 @kept_rows_of("pg_depend", by_relation=True)
 def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
-    """The dependencies of relations and of their parts."""
+    """The dependencies of relations and of their columns, indexes, constraints, policies, rules and triggers."""
     for relation in ctx.snapshot.relations():
         yield _depends(CLASS, relation.id, NAMESPACE, relation.schema_id, "n")
         if isinstance(relation, Sequence) and relation.owned_by is not None:
@@ -163,7 +168,10 @@ def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
 
 
 def _member_depends(family: int, member: FamilyMember) -> Iterator[Record]:
-    """A member's dependencies, from which pg_dump decides whether to dump it with its class or its family."""
+    """The dependencies of an operator or support function in an operator family.
+
+    From these rows, pg_dump decides whether to dump the member with its class or with its family.
+    """
     own, target = (FAMILY_OPERATOR, OPERATOR) if member.kind == "operator" else (FAMILY_FUNCTION, PROC)
     for table, used in ((target, member.target), (OPFAMILY, member.sort_family)):
         if used >= FIRST_USER_OID or used in pgdata.EXTENSION_OIDS:
@@ -212,7 +220,10 @@ def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own_table: int = 0) -> Iterator[Record]:
-    """The dependencies of a view's or policy's query. A policy depends only on the columns of its `own_table`."""
+    """The dependencies of a view's or policy's query.
+
+    For a policy, `own_table` is the table that it is on. Only columns of that table are listed, never the whole table.
+    """
     relations = tuple(used for used in query.depends_on if used != own_table)
     others = (*query.depends_on_types, *query.depends_on_routines)
     return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others), query.bindings)
@@ -221,7 +232,10 @@ def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own
 def _uses(
     ctx: VirtualContext, classid: int, oid: int, uses: Uses, bindings: Bindings | None = None
 ) -> Iterator[Record]:
-    """The dependencies of a definition. A relation is listed as a whole only if none of its columns is."""
+    """The dependencies on the objects in `uses`.
+
+    A relation gets a row of its own only if none of its columns is used.
+    """
     with_columns = {relation for relation, _ in uses.columns}
     for relation, column in (*uses.columns, *((one, 0) for one in uses.relations if one not in with_columns)):
         yield _depends(classid, oid, CLASS, relation, "n", refsub=column)

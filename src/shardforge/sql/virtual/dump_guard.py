@@ -1,6 +1,10 @@
-"""Fails a dump that would lose or widen a privilege because the reported version's catalog cannot express it.
+"""Makes pg_dump and pg_dumpall fail if their dump would silently lose or widen a privilege.
 
-Each check is attached to a catalog table that the dump program always reads. Other clients are not affected.
+A database reports one PostgreSQL version to clients, but can use features of later versions, such as the MAINTAIN
+privilege. The reported version's catalog cannot express those features, so a dump would omit them.
+
+Each check is called by the row generator of a catalog table that the dump program always reads: pg_default_acl for
+pg_dump, and pg_auth_members for pg_dumpall. Other clients are not affected.
 """
 
 from __future__ import annotations
@@ -23,17 +27,18 @@ _Features = Iterator[tuple[int, str]]
 
 
 def check_dump_of_roles(ctx: VirtualContext) -> None:
-    """For pg_dumpall. Raises: 0A000."""
+    """Fail if the client is a dump program and a role uses a feature that its dump would lose. Raises: 0A000."""
     _check(ctx, _of_roles(ctx.snapshot))
 
 
 def check_dump_of_database(ctx: VirtualContext) -> None:
-    """For pg_dump. Raises: 0A000."""
+    """Fail if the client is a dump program and the database uses a feature that its dump would lose. Raises: 0A000."""
     _check(ctx, _of_database(ctx.snapshot))
 
 
 def _check(ctx: VirtualContext, features: _Features) -> None:
-    # Recognize the dump programs, whatever their application_name: they empty the path with set_config. SET gives '""'.
+    # The dump programs are recognized by their empty search_path, whatever their application_name. They set it with
+    # set_config. A client that runs SET search_path = '' gets the value '""' instead.
     if ctx.settings.get("search_path") != "":
         return
     database = ctx.snapshot.database

@@ -31,7 +31,7 @@ CATALOGS: Final[dict[type, int]] = {
     Operator: OPERATOR,
     Cast: CAST,
 }
-"""The catalog table of each kind of member."""
+"""The oid of the catalog table that lists each kind of object that can belong to an extension."""
 
 
 @rows_of("pg_extension")
@@ -75,7 +75,10 @@ def pg_available_extensions(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_available_extension_versions")
 def pg_available_extension_versions(ctx: VirtualContext) -> Iterator[Record]:
-    """The versions that CREATE EXTENSION accepts. An update changes neither the schema nor the comment."""
+    """The versions that CREATE EXTENSION accepts.
+
+    The schema and comment come from the first script that would run, because update scripts change neither.
+    """
     for package, installed in _available(ctx):
         for version, scripts in package.installations().items():
             first, control = package.control_of(scripts[0][0]), package.control_of(version)

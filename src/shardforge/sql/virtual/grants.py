@@ -1,4 +1,8 @@
-"""The privilege views of information_schema, and pg_default_acl."""
+"""The privilege views of information_schema, and pg_default_acl.
+
+Privileges (`rights`) are strings of PostgreSQL's ACL letters, and role 0 is PUBLIC. Each row's `AUDIENCE` specifies the
+roles that may see it.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ from shardforge.sql.virtual.types import listed_collations
 
 
 def _granted(ctx: VirtualContext, grants: Iterable[Grant], owner: int, rights: str = "") -> Iterator[Record]:
-    """A record for each privilege, with its grantor and grantee, who are its audience."""
+    """Yield a row for each granted privilege, or only for those in `rights`. Its grantor and grantee may see it."""
     for grant in grants:
         owns = _has_rights_of(ctx, grant.grantee, owner)
         for letter in grant.rights:
@@ -66,9 +70,9 @@ _Make = Callable[..., Iterable[Record]]
 
 
 def _both_views(kind: str, register: Callable[[str], Callable[[_Make], object]]) -> Callable[[_Make], _Make]:
-    """Register rows for `role_KIND_grants` and for `KIND_privileges`.
+    """Return a decorator that registers one generator for both `role_KIND_grants` and `KIND_privileges`.
 
-    The latter shows grants to PUBLIC to all roles.
+    The views differ only in that `KIND_privileges` lets every role see the grants to PUBLIC.
     """
 
     def both(make: _Make) -> _Make:

@@ -1,4 +1,8 @@
-"""information_schema: data_type_privileges lists everything that has a type, and element_types the arrays.
+"""information_schema: data_type_privileges and element_types.
+
+data_type_privileges has a row for every column, attribute, domain, parameter and routine result. element_types has a
+row for each of those whose type is an array. The `_in_*` functions enumerate these items for both views, and
+`_identifier` and `_element` build each view's own columns.
 
 Source: PostgreSQL 15, chapter 37 of the manual.
 """

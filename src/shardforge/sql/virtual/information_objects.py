@@ -37,7 +37,7 @@ def named(ctx: VirtualContext, prefix: str, schema: str, name: str) -> Record:
 
 
 def name_of(ctx: VirtualContext, prefix: str, found: Listed | Sequence | UserType | Collation) -> Record:
-    """`named` for a descriptor."""
+    """The three columns with this prefix that name a catalog object, taking the schema and name from the object."""
     schema = found.schema if isinstance(found, VirtualTable) else schema_name(ctx, found.schema_id)
     return named(ctx, prefix, schema, found.name)
 

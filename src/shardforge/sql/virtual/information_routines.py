@@ -72,7 +72,7 @@ def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
 
 
 def callers(ctx: VirtualContext, row: pgdata.ProcRow, own: Routine | None) -> Audience | None:
-    """The audience of roles that own or may call a routine, or None for all roles."""
+    """Return the roles that may see a routine's rows, which are those that own or may call it. None means all roles."""
     if secured := own or extension_function(ctx.snapshot.extensions, row.oid):
         return holders(secured, "X")
     if may_call(row.proname, ()):

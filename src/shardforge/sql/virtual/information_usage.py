@@ -1,4 +1,6 @@
-"""information_schema: what views, checks, columns and domains use. The owners of the used object see each row.
+"""The `*_usage` views of information_schema, which list the objects that views, checks, columns and domains use.
+
+Each row is visible only to the owners of the used object (its `AUDIENCE`).
 
 Source: PostgreSQL 15, chapter 37 of the manual.
 """

@@ -1,7 +1,11 @@
 """Records the catalog reads of a row generator, so that its rows stay cached until one of the results changes.
 
-Reads are recorded at the level of the snapshot's attributes, below all its methods. A generator therefore declares no
-dependencies, and cannot forget one.
+`row_cache` runs the generator of a system catalog table against a `RecordingSnapshot`, and stores the recorded reads
+with the rows. Before it reuses the rows for another snapshot, `still_hold` repeats the reads there and compares the
+results.
+
+Reads are recorded where the snapshot's methods access its attributes, per key if the attribute is a map. A generator
+therefore declares no dependencies, and cannot forget one.
 """
 
 from __future__ import annotations
@@ -22,7 +26,11 @@ WHOLE: Final = object()
 """The key recorded for a read of an entire attribute."""
 
 _SETS_OF_MAPS: Final[dict[str, type]] = {"objects": NamedObjects, "routines": RoutineIndex, "user_types": UserTypes}
-"""Objects whose slots are maps, tracked per key. A new type in one schema then invalidates no other schema's rows."""
+"""Snapshot attributes that consist of several maps.
+
+Reads of those maps are also recorded per key, so that a new type in one schema does not invalidate the rows of other
+schemas.
+"""
 
 type Reads = dict[tuple[str, Any], object]
 """The result of each read, by (dotted attribute path, key). None means that the entry did not exist."""
@@ -72,7 +80,10 @@ class _NotingParts:
 
 
 class RecordingSnapshot(CatalogSnapshot):
-    """A proxy for a snapshot that records its `reads`. If it is given a relation, it lists only that one."""
+    """A proxy for a snapshot that records each read in `reads`.
+
+    If `listed` is a relation, `relations()` yields only that one.
+    """
 
     __slots__ = ("_listed", "_snapshot", "reads")
 
@@ -99,7 +110,7 @@ class RecordingSnapshot(CatalogSnapshot):
 
     @property
     def parts(self) -> Parts:
-        """The snapshot's parts, whose reads are also recorded."""
+        """The snapshot's index of constraints, triggers and other parts of objects. Reads from it are also recorded."""
         return cast("Parts", _NotingParts(self._snapshot, self.reads))
 
     def relations(self) -> Iterator[StoredRelation]:

@@ -318,7 +318,11 @@ def _table_kind(table: Table) -> str:
 
 
 def _missing_value(type_oid: int, stored: str) -> Array | Printed:
-    """attmissingval. User-defined types are printed on read, since enums are not stored by label and can be renamed."""
+    """Return attmissingval: the value of a column in rows that were written before the column was added.
+
+    A value of a user-defined type is printed when the row is read instead of being cached, because it may contain enum
+    labels, which can be renamed.
+    """
     return Array((stored,)) if type_oid < FIRST_USER_OID else Printed(_with_labels, type_oid, stored)
 
 
@@ -341,7 +345,8 @@ def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, c
         fields["attcollation"] = collation_oid(collation, column.type_oid)
     known = find_type(column.type_oid)
     is_array = known is not None and known.category == "A" and known.length == -1
-    # An older pg_dump would mistake a virtual column's expression for a default, and could not restore existing NULLs.
+    # A pg_dump before version 18 would mistake a virtual column's expression for a default, so such a column is shown
+    # as stored. A NOT NULL that is NOT VALID is hidden from it, or the existing NULLs could not be restored.
     is_18, constraint = snapshot.database.postgresql_version >= 18, column.not_null_constraint
     return _attribute(
         relation.id,
@@ -456,7 +461,11 @@ class Meaning(NamedTuple):
 
 
 _MEANINGS: Final[dict[tuple[int, int], tuple[View, Meaning]]] = {}
-"""The cache, by (database, view). Entries hold the descriptor, because a version can recur after a rollback."""
+"""Caches each view's `Meaning` by (database oid, view oid).
+
+An entry is valid only for the same `View` object. A catalog version would not do, because it can recur after a
+rollback.
+"""
 
 
 def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
@@ -466,14 +475,15 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     if known is not None and known[0] is view:
         return known[1]
     keys: set[int] = set()
-    # Bind the query as a definition, so that underlying policies and unpopulated views raise no error.
+    # Bind the query only to resolve names, so that row security policies and unpopulated materialized views below it
+    # raise no error.
     environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
     try:
         outputs = bind_view(Scope(Shared(environment.for_definition())), view).outputs
     except QueryError as error:
         if not is_unbound(error):
             raise
-        outputs = ()  # this must not abort the dump of other objects
+        outputs = ()  # a view that cannot be bound must not abort the dump of other objects
     entries = [
         f"{{TARGETENTRY :resno {number} :resname {output.name} :ressortgroupref 0 :resorigtbl {output.table}"
         f" :resorigcol {output.attnum} :resjunk false}}"

@@ -147,7 +147,10 @@ def subscriptions(ctx: VirtualContext) -> list[Subscription]:
 
 @rows_of("pg_subscription")
 def pg_subscription(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each subscription of this database. Only superusers see the connection string, without password."""
+    """One row for each subscription of this database.
+
+    Only superusers see the connection string, and its password is omitted.
+    """
     as_letter = ctx.snapshot.database.postgresql_version >= 16
     for found in subscriptions(ctx):
         yield {
@@ -191,7 +194,7 @@ def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
         known: Record = {"subid": found.id, "subname": found.name}
         applied = ctx.applied(found.id)
         known["missing_rows"] = applied.updates_missing + applied.deletes_missing
-        known["last_error"] = applied.error if ctx.access is None else None  # it may quote a row
+        known["last_error"] = applied.error if ctx.access is None else None  # only for superusers: it may quote a row
         if (one := workers.get(found.id)) is None:
             yield known
             continue

@@ -97,7 +97,8 @@ def pg_group(ctx: VirtualContext) -> Iterator[Record]:
 def pg_auth_members(ctx: VirtualContext) -> Iterator[Record]:
     """One row per role and member, combining all grants. The oids count from 1, as nothing refers to these rows.
 
-    Version 15 omits a membership that confers nothing, because its clients would mistake it for a full membership.
+    If the database reports PostgreSQL 15, a membership without any of the ADMIN, INHERIT and SET options is omitted,
+    because clients of that version would mistake it for a full membership.
     """
     check_dump_of_roles(ctx)
     has_options = ctx.snapshot.database.postgresql_version >= OPTIONS_SINCE

@@ -1,11 +1,15 @@
 """Caches the rows of system catalog tables across the snapshots of a database, and looks them up by value.
 
-A table consists of *sections*, one per generator function. A section has a single *group* of rows, or one group per
-relation, type or other object. A group records the catalog reads from which it was built, and is valid for every
-snapshot that gives the same results. Uncommitted DDL and rollbacks therefore need no special handling.
+- A *section* is the part of a table that one generator function produces.
+- A *group* is the unit of caching. A section is either a single group, or is *divided* into one group per relation,
+  type or other object. A group records the catalog reads from which it was built, and is valid for every snapshot in
+  which those reads give the same results. Uncommitted DDL and rollbacks therefore need no special handling.
+- A *listing* is an index over a divided section. It maps column values to the objects whose rows have them, and holds
+  no rows. A snapshot's listing is derived from the most recently built one.
 
-The per-object groups form an LRU cache, and evicted groups are rebuilt on demand. A scan of more objects than fit
-bypasses the cache. A *listing* is an index from column values to the objects that have them, and holds no rows.
+A scan calls `find_rows`. For each divided section, it finds the candidate objects in the listing, fetches their groups
+(rebuilding any that are missing or invalid), and filters the rows. The per-object groups form an LRU cache, which a
+scan of too many objects bypasses.
 
 All sessions share these structures and may yield at any point. Nothing is stored until it is complete, and stored data
 is never modified, except that a cache gains or loses entries.
@@ -31,11 +35,14 @@ from shardforge.sql.virtual.reads import WHOLE, RecordingSnapshot, still_hold
 type Row = tuple[Any, ...]
 
 LISTINGS_MAX: Final = 3
-"""The number of snapshots for which a section keeps a listing. Each session with uncommitted DDL has its own."""
+"""The number of snapshots for which a section keeps a listing.
+
+Each session with uncommitted DDL has its own snapshot.
+"""
 ROWS_MAX: Final = 60_000
 """The capacity of a database's per-object cache, in rows."""
 _SCAN_SHARE: Final = 16
-"""A scan of more than ROWS_MAX / this many objects caches nothing, because it would only evict useful entries."""
+"""A scan of more than ROWS_MAX / _SCAN_SHARE objects caches nothing, because it would only evict useful entries."""
 _OBJECTS_A_STEP: Final = 64
 _GROUP_ROWS: Final = 3
 """The memory overhead of a group, measured in rows."""
@@ -44,7 +51,11 @@ SCANNED_MAX: Final = 32
 
 
 class Printed:
-    """Deferred text that depends on the reader's search path or settings. A cached row stores how to print it."""
+    """A column value whose text depends on the session's search path or settings.
+
+    Cached rows are shared by all sessions, so they store the function that prints the text, and it is called on each
+    read.
+    """
 
     __slots__ = ("_arguments", "_function")
 
@@ -65,7 +76,7 @@ def printed(row: Row, ctx: VirtualContext) -> Row:
 class Divided(Enum):
     """The kind of object by which a section is divided into groups.
 
-    The value is the path to a snapshot's map of them.
+    Each value is the attribute path of the snapshot's map from oid to object of that kind.
     """
 
     BY_RELATION = "_relations"
@@ -92,7 +103,7 @@ class _Sources(NamedTuple):
 
     snapshot: CatalogSnapshot
     settings: VirtualSettings
-    """Needed to bind a view. The rows must not depend on them."""
+    """The session's settings, which binding a view requires. The generated rows must not depend on them."""
     listed: Sequence[Any] = ()
     """The objects whose rows are wanted."""
     wanted: None = None
@@ -112,7 +123,10 @@ def _matching(index: Mapping[Any, Collection[int]], wanted: Wanted) -> list[Coll
 
 
 def _candidates(index_of: Callable[[int], Mapping[Any, Collection[int]]], wanted: Sequence[Wanted]) -> set[int]:
-    """The index entries that match the most selective condition."""
+    """Return the row numbers or oids that match the most selective condition.
+
+    The caller checks the other conditions.
+    """
     found = [_matching(index_of(one.place), one) for one in wanted]
     return set().union(*min(found, key=lambda entries: sum(map(len, entries))))
 
@@ -190,7 +204,7 @@ class _Groups:
         return group
 
     def _keep(self, key: tuple[Section, int], group: _Group) -> None:
-        """Insert a group as most recently used, and evict the oldest.
+        """Insert a group as most recently used, and evict the least recently used groups while the cache is too large.
 
         This must not yield, or the row count would drift.
         """
@@ -205,7 +219,11 @@ class _Groups:
 
 _READS: Final = -2
 _HAS_ROWS: Final = -1
-"""Pseudo-columns that a listing also indexes: the reads of each group, and whether it has rows."""
+"""Pseudo-column positions.
+
+A listing also indexes objects by their group's catalog reads (`_READS`), to find the groups that a catalog change
+invalidates, and by whether the group has any rows (`_HAS_ROWS`).
+"""
 
 
 def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
@@ -224,14 +242,20 @@ class _Listing:
         self.indexes: dict[int, Members] = {place: SharedMap() for place in sorted({_READS, _HAS_ROWS, *places})}
         self._objects: SharedMap[int, Any] = SharedMap()
         self._keys: SharedMap[int, tuple[tuple[Any, ...], ...]] = SharedMap()
-        """The keys of each object in each of the indexes."""
+        """For each object's oid, its keys in each of the indexes, so that they can be removed when it changes."""
         self._sources: dict[str, Any] = {}
-        """The snapshot's attributes that any group has read."""
+        """The value of each snapshot attribute that any group has read, by path, for comparison with the next
+        snapshot.
+        """
 
     def followed_by(
         self, snapshot: CatalogSnapshot, divided: Divided, group_of: Callable[[int, object], _Group]
     ) -> _Listing:
-        """Derive the listing of another snapshot. Only the groups that the differences affect are read."""
+        """Return a new listing for `snapshot`, derived from this one.
+
+        Only objects that differ between the snapshots, or whose reads do, are indexed again. `group_of` supplies their
+        groups.
+        """
         made, paths = _Listing(()), set(self._sources)
         made.version, made._objects, made._keys = snapshot.version, divided.objects(snapshot), self._keys.copy()
         made.indexes = {place: index.copy() for place, index in self.indexes.items()}
@@ -299,7 +323,10 @@ def _unkept_rows(
 def find_rows(
     sections: Sequence[Section], ctx: VirtualContext, oids: Collection[int] | None, wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
-    """The rows of a table that match `wanted`. If `oids` is given, only those relations can have such rows."""
+    """Yield the rows of a table that match `wanted`.
+
+    If `oids` is given, the sections that are divided by relation are searched for only those relations.
+    """
     derived, most = ctx.snapshot.derived, ROWS_MAX // _SCAN_SHARE
     groups: _Groups = derived.get(_Groups) or derived.setdefault(_Groups, _Groups())
     for section in sections:

@@ -197,7 +197,7 @@ def pg_stat_recovery_prefetch(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_subscription_stats")
 def pg_stat_subscription_stats(ctx: VirtualContext) -> Iterator[Record]:
-    """The failed attempts of each subscription. One worker both copies and applies, so all count as apply errors."""
+    """Failed attempts per subscription. All count as apply errors, because one worker both copies and applies."""
     zeros = _zeros(ctx, "pg_stat_subscription_stats")
     for found in subscriptions(ctx):
         errors = ctx.subscription_errors(found.id)

@@ -32,7 +32,7 @@ _TIMINGS = {"a": "AFTER", "b": "BEFORE", "i": "INSTEAD OF"}
 
 @kept_rows_of("pg_trigger", by_relation=True)
 def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
-    """Triggers. Unlike in PostgreSQL, foreign keys use none."""
+    """Triggers. Unlike in PostgreSQL, foreign keys are not implemented by triggers, so they add no rows."""
     for table in ctx.snapshot.triggered():
         for trigger in table.triggers:
             yield {

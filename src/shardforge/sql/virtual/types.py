@@ -181,7 +181,10 @@ def _types_by_oid(extension: str) -> dict[int, Record]:
 
 
 def _below(oid: int) -> Record:
-    """The pg_type row of a domain's base type. An enum borrows the relevant columns from int4."""
+    """The pg_type row of a domain's base type.
+
+    For an enum, this is int4's row with enum's category and output function.
+    """
     found = _types_by_oid(pgdata.extension_of(oid))
     if oid in found:
         return found[oid]
@@ -205,7 +208,7 @@ def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
 
 
 def _array_over(ctx: VirtualContext, element: UserType, oid: int = 0, name: str = "") -> Record:
-    """The array type of a user-defined type. `oid` and `name` select another type of the same descriptor."""
+    """The pg_type row of a user-defined type's array type. For a range, `oid` and `name` can select its multirange."""
     oid = oid or element.id
     return _array_type(oid + 1, ctx.snapshot.user_types.array_name(element.schema_id, name or element.name), oid)
 
