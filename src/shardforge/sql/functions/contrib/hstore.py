@@ -72,8 +72,8 @@ def from_array(items: Array) -> Hstore:
         raise QueryError(shape, "2202E")
     if len(items.elements) % 2:
         raise QueryError("array must have even number of elements", "2202E")
-    run_preemptible = iter(items.elements)
-    return _named(zip(run_preemptible, run_preemptible, strict=True))
+    flat = iter(items.elements)
+    return _named(zip(flat, flat, strict=True))
 
 
 @implements("hstore_from_record", context=True)

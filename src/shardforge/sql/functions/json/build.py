@@ -362,8 +362,8 @@ def _pairs(array: Array) -> Iterator[tuple[str, str | None]]:
         raise QueryError("array must have two columns", "2202E")
     if len(items) % 2:
         raise QueryError("array must have even number of elements", "2202E")
-    run_preemptible = iter(each(items))
-    return _checked_keys(zip(run_preemptible, run_preemptible, strict=True))
+    flat = iter(each(items))
+    return _checked_keys(zip(flat, flat, strict=True))
 
 
 def _two_arrays(keys: Array, values: Array) -> Iterator[tuple[str, str | None]]:
