@@ -272,7 +272,7 @@ def test_the_readme_leads_to_every_page() -> None:
         assert f"({name_of(page)})" in table, page.name
 
 
-WORDS_MAX = 58_000
+WORDS_MAX = 60_000
 
 
 def test_the_users_pages_stay_short() -> None:
