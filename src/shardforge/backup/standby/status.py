@@ -1,4 +1,12 @@
-"""Builds the `standby` key of the status document. A standby is healthy only if it made progress recently. PURE."""
+"""Builds the `standby` key of the status document. PURE.
+
+A standby is a cluster that follows a primary cluster by applying its backups. The job that applies them (`follower`)
+runs on the standby's controller, the node that runs cluster-wide jobs. The status combines the job's durable progress
+(`Record`) with its in-memory state (`Activity`).
+
+The standby is reported as failing if the record has an error, if the job has made no progress for `STALL_SECONDS`, or
+if the standby may be serving data that the primary does not have (`Doubt.is_break`).
+"""
 
 from __future__ import annotations
 
@@ -11,17 +19,19 @@ STALL_SECONDS: Final = 30.0
 
 
 class Activity(NamedTuple):
-    """The state of the controller's follower that is not in the record."""
+    """The in-memory state of the job that applies the backups."""
 
     doubt: Doubt | None = None
-    """The reason for a running or pending comparison of all rows."""
+    """Why the standby is comparing all its rows with a backup, or is about to. None if it need not."""
     quiet_seconds: float = 0.0
-    """The time since the follower last read or compared rows, or found that no backup was due."""
+    """The time since the job last read or compared rows, or found that no backup was due."""
 
 
 def described(record: Record, activity: Activity, now_us: int) -> dict[str, Any]:
     """Return the status of a standby. `now_us` is the time by its own clock."""
-    since_us = record.applied_us or record.begun_us  # a first backup that is never applied must trigger the alert too
+    # Until the first backup is applied, measure the lag from when the cluster began to follow. Otherwise a standby
+    # that never applies a backup would not trigger the ShardForgeStandbyBehind alert.
+    since_us = record.applied_us or record.begun_us
     error = _error(record, activity)
     return {
         "place": record.place or None,
