@@ -1,4 +1,4 @@
-"""Implements `shardforge import`, which loads files into tables in the form that people and programs really save them.
+"""Implements `shardforge import`, which loads files into tables. It accepts files as people and programs save them.
 
     choices      the user's options, and the error that asks for one
     columns      a file's columns, and their names in a table
