@@ -47,7 +47,11 @@ def follower_may_sleep(raft: Raft, lead: int, term: int, index: int) -> bool:
 
 
 def disturbs(raft: Raft, message: Message) -> bool:
-    """Whether a message wakes a member. Responses to a leader's last heartbeats arrive while it sleeps, and do not."""
+    """Whether a message wakes a sleeping member.
+
+    Every message does, except a heartbeat response of the current term from a caught-up follower to its leader.
+    Responses to the leader's last heartbeats arrive after it has gone to sleep.
+    """
     is_answer = raft.role is Role.LEADER and message.kind is MessageKind.HEARTBEAT_RESPONSE
     return not (is_answer and message.term == raft.term and is_caught_up(raft, message.sender))
 
@@ -78,4 +82,5 @@ def stand_in_line(raft: Raft, group: int) -> None:
 
     The logs of a sleeping group are equal, so campaigning in a fixed order avoids split votes.
     """
+    # Set the number of early campaigns to try, and the ticks until the first one.
     raft.hurries, raft.stands_in = HURRIES, 1 + raft.hurry_ticks * place_in_line(raft, group)
