@@ -157,7 +157,11 @@ def _changed[K, V](old: dict[K, V], new: dict[K, V]) -> list[K]:
 
 
 def shared[K, V](entries: Mapping[K, V]) -> SharedMap[K, V]:
-    """Convert a mapping to a SharedMap, unless it is one. A read-tracking proxy sees every entry being read."""
+    """Convert a mapping to a SharedMap, unless it already is one.
+
+    The conversion reads every entry. So if `entries` is a proxy that records catalog reads (`sql.virtual.reads`), it
+    records a read of the whole map.
+    """
     return entries if type(entries) is SharedMap else SharedMap(entries)
 
 
