@@ -1,4 +1,9 @@
-"""Implements the console's views and actions, limited to what the user's role may see and do in SQL."""
+"""Implements the web console's views and actions, limited to what the user's role may see and do in SQL.
+
+A *view* is the JSON data that the console displays, not an SQL view. `site` calls `Views` with a `Visitor`, the
+authenticated sender of the request. Work that needs SQL runs in a session of its own, and is cancelled after
+`WORK_SECONDS_MAX`.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +77,11 @@ class Views:
         self._readings = Readings()
 
     async def with_missing[T](self, visitor: Visitor, view: Awaitable[T]) -> tuple[T, list[NodeId]]:
-        """Await a view that queries all processes, and return it with the nodes whose data it may lack."""
+        """Await `view`, which collects data from all processes. Return its result, and the nodes that may be missing.
+
+        A node may be missing from the result if it left a call unanswered meanwhile, or if it was not on the roster
+        (the list of live processes) both before and after.
+        """
         membership = visitor.instance.membership
         if membership is None:
             return await view, sorted(self._members().others)
@@ -82,7 +91,10 @@ class Views:
         return found, sorted(set(self._members().others) - answered)
 
     async def overview(self, visitor: Visitor) -> Json:
-        """Return the status document, with the events and the memory usage of the serving process."""
+        """Return the cluster's status document, redacted for the user's role, plus this process's memory usage.
+
+        The status document includes the cluster's recent events.
+        """
         status = (without_row_keys if visitor.role.superuser else for_anybody)(await self._cluster.status())
         budget = visitor.instance.budget
         used = budget.usage()
@@ -131,8 +143,9 @@ class Views:
     async def plan(self, visitor: Visitor, which: Identity) -> Json:
         """Return the plan that a statement would get now, and the indexes that would help it. Nothing is executed.
 
-        The plan contains no constants. An error message or an index on a JSON key may contain one, so those are shown
-        only to superusers and to the statement's role.
+        The statement's constants may be private, so the plan omits them. A planning error's message, or a suggested
+        index on a JSON key, could still reveal a constant. Those two are shown only to superusers and to the role that
+        ran the statement.
         """
         watched = await self._as(visitor, _watched_statements)
         role = visitor.instance.catalog.role_named(which.user)
@@ -206,7 +219,8 @@ class Views:
                     raise
                 raise call.reason from None
 
-        # A `Call` cancels its task, which must not be the connection's.
+        # Use a separate task. An interrupted `Call` cancels the task that created it, which must not be the task
+        # that serves the HTTP connection.
         return await asyncio.create_task(run())  # noqa: TID251
 
 
