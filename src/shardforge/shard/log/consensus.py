@@ -79,7 +79,10 @@ _KIND = {kind: bytes((kind,)) for kind in EntryKind}
 
 
 PROMISES_A_TIMEOUT = 3
-"""The ratio of the election timeout to the duration of a follower's promise not to vote, on which leases depend.
+"""The election timeout is this many times as long as a follower's promise.
+
+A *promise* is a follower's commitment not to vote for some time after it hears from the leader. The promises of a
+quorum give the leader its lease.
 
 When a leader's process has exited, its followers start an election as soon as their promises expire. A leader that is
 merely silent gets the full timeout, because its event loop may be busy with one long step, and a needless election
@@ -123,7 +126,10 @@ class Timing(NamedTuple):
         return min(max(0, needed_us - self.promise_us), LONGER_US_MAX)
 
     def round_trip_ticks(self, round_trip_ms: float) -> int:
-        """Return the extra ticks that elections allow for a round trip. The normal timeouts already cover two ticks."""
+        """Convert a round-trip time to whole ticks, from which the core derives longer election timeouts.
+
+        Returns 0 for less than two ticks, because the normal timeouts already allow for that much latency.
+        """
         ticks = int(min(round_trip_ms, LONGER_US_MAX / 1000) // self.tick_ms)
         return ticks if ticks > 1 else 0
 
@@ -139,7 +145,11 @@ class LogReader:
     """Implements `raft.LogStorage` over a shard's log, and caches the entries that are not yet applied."""
 
     def __init__(self, log: ShardLog, members: ConfState, state: Applied, pin: Callable[[], bytes | None]) -> None:
-        """`pin` pins the engine's state for a follower and returns its id, or None while an entry is being written."""
+        """Wrap a log whose entries are applied up to `state`.
+
+        The callback `pin` retains the engine's current state as a snapshot for a follower, and returns the id by which
+        the follower fetches it. It returns None while an entry is being written to the engine.
+        """
         self._log = log
         self._state = state
         self._pin = pin
@@ -167,7 +177,10 @@ class LogReader:
         return size
 
     def applied(self, state: Applied, first: int = 0) -> None:
-        """Evict the applied entry from the cache, and if `first` is given, all entries from that index on."""
+        """Record the new applied state, and evict the newly applied entries from the cache.
+
+        These are the entries from `first` through `state.index`, or only the entry at `state.index` if `first` is 0.
+        """
         self._state = state
         for index in range(first or state.index, state.index + 1):
             self._recent.pop(index, None)
@@ -181,9 +194,10 @@ class LogReader:
     def initial_state(self) -> tuple[HardState, ConfState]:
         """Return the persisted Raft state and the group's membership."""
         hard = self._log.hard_state
-        # Applied entries are committed, even if the stored commit index lags behind them.
         state = self._state
-        # The commit index is written before the entries, so a power failure may have lost entries that it covers.
+        # Correct the stored commit index in both directions. It may lag behind the applied entries, which are known to
+        # be committed. It may also exceed the log: it is written before the entries, so a power failure may have lost
+        # entries that it covers.
         commit = min(max(hard.commit, state.index), self._log.last_index)
         known = HardState(max(hard.term, state.term), hard.vote, commit)
         return known, self.members
@@ -200,6 +214,8 @@ class LogReader:
         """Return the term of an entry, or of the base (the entry just before the oldest retained one)."""
         entry = self._recent.get(index)
         if entry is None:
+            # To send an entry, the core needs the term of the entry before it, and sends a snapshot if that is None.
+            # So hiding that term makes a member that needs the unreadable entry get a snapshot.
             return None if index == self._unreadable - 1 else self._log.term(index)
         return entry.term
 
@@ -235,7 +251,13 @@ def make_node(
     *,
     is_new: bool,
 ) -> RawNode:
-    """Create the Raft node from the state in `reader`. If `is_new`, it has no earlier promise not to vote."""
+    """Create the Raft node from the state in `reader`.
+
+    Unless it is the only voter, the node starts with a promise not to vote. If `is_new` (its log was empty), the
+    promise lasts at least `FIRST_PROMISE_US`, because the first leader after a split relies on that for its lease
+    before any member has responded. Otherwise it lasts at least as long as any extended promise that the replica may
+    have made before it was reopened.
+    """
     return RawNode(
         Config(
             node_id=node,
