@@ -1,4 +1,7 @@
-"""Changes orders whose triggers maintain a total per customer and an audit trail in the same transaction."""
+"""A workload that modifies orders, while a trigger maintains a total per customer and an audit trail.
+
+The trigger runs in the transaction that modifies the order.
+"""
 
 from __future__ import annotations
 
