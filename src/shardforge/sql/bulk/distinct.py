@@ -1,4 +1,7 @@
-"""Deduplicates column values, so that a result is computed once for all rows with the same value. PURE.
+"""Finds the distinct combinations of column values in a block of rows. PURE.
+
+Bulk loads, index builds and constraint validation use this to evaluate an expression, compute a sort key or check a
+foreign key once per combination instead of once per row.
 
 Values are compared by their stored bytes. So 1.0 and 1.00 differ, because an expression can distinguish them.
 """
@@ -26,7 +29,11 @@ class Coded(NamedTuple):
 
 
 def distinct(columns: Sequence[Column]) -> tuple[Places, Places]:
-    """Return the first row of each distinct combination of values, in ascending order, and each row's code."""
+    """Number the distinct combinations of values from 0, in order of first occurrence, and return two arrays.
+
+    The first has, for each combination, the index of the first row that contains it. The second has, for each row, the
+    number (*code*) of its combination.
+    """
     parts = [_comparable(column.values) for column in columns]
     parts += [_comparable(column.nulls) for column in columns if column.nulls is not None]
     codes = _numbered(parts[0])

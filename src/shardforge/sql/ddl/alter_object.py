@@ -270,7 +270,10 @@ async def _move_relation(ddl: Ddl, found: Stored | IndexRelation, schema_name: s
 
 
 async def alter_owner(ddl: Ddl, node: Node) -> str:
-    """Execute ALTER ... OWNER TO for objects other than relations, for which the parser produces ALTER TABLE."""
+    """Execute ALTER ... OWNER TO for any object except a relation.
+
+    For a relation, the parser produces an ALTER TABLE statement instead.
+    """
     kind, owner = node["objectType"], ddl.role(node["newowner"])
     name = node["object"].get("String", {}).get("sval", "")
     if kind == "OBJECT_SCHEMA":

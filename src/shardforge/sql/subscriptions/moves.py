@@ -1,8 +1,12 @@
-"""Does the extra work for the subscription with which `shardforge migrate` moves a PostgreSQL database here.
+"""Implements the two extra duties of a subscription's worker during `shardforge migrate`.
 
-A migration has a second replication slot on the source, the *comparison slot*, which retains the changes made since the
-two databases were compared. It ends with a *cutover*, in which clients switch to this cluster. The subscription's
-worker does the work in this module, because the command is not running for most of a migration.
+That command migrates a PostgreSQL database (the source) to this cluster through a subscription. It copies the tables,
+compares the two databases, and in a later run performs the *cutover*, in which clients switch to this cluster. The
+command is not running in between, so the worker has to:
+
+- Find the tables for which the source publishes only inserts, and skip duplicate keys in them.
+- Limit the WAL that the *comparison slot* retains. This second replication slot on the source holds the changes made
+  since the last comparison, so that the next comparison needs to check only those.
 """
 
 from __future__ import annotations
@@ -31,9 +35,10 @@ log = logging.getLogger("shardforge.replication")
 
 
 async def tables_without_deletes(source: Source, subscription: Subscription) -> set[Name]:
-    """Return the tables of a migration for which only inserts are published.
+    """Return the tables for which a migration publishes only inserts, because they have no replica identity.
 
-    A new row in such a table can conflict with one that the source has deleted. The cutover copies the table again.
+    Rows that the source deletes from such a table remain here, so a later insert may have a duplicate key. The worker
+    skips that insert, and the cutover copies the table again.
     """
     query = f"SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = '{INSERTS}'"
     rows = await source.upstream.rows(query) if subscription.name == MOVE else []
@@ -52,6 +57,8 @@ def comparison_job(instance: Instance, subscription: Subscription, new_session: 
             if await source.upstream.rows(too_old):
                 await source.drop_slot(slot)
                 log.warning('dropped slot "%s", which retained too much WAL. Rerun migrate before the cutover', slot)
+                # The migration's triggers in this cluster track changes since the last comparison
+                # (`migration.workspace`). Without the slot, the next comparison cannot use what they record.
                 session = new_session()
                 await followed_by(session.execute(DROP_TRIGGERS), session.close)
 

@@ -3,8 +3,9 @@
 This is a fast path for the common types. A `CellWriter` classifies its type as one of the *kinds* below, where OTHER
 means that there is no fast path. Its methods append one value to a buffer, and return whether they could.
 
-The byte loops are written for mypyc, so the uncompiled build uses the types' own output and send functions instead. The
-compiled build falls back to those functions whenever a writer returns False, which may happen after partial output.
+The byte loops are fast only when mypyc compiles them, so the uncompiled build uses the types' own output and send
+functions instead. The compiled build falls back to those functions whenever a writer returns False, which may happen
+after partial output. Bare numbers that are written as text are ASCII codes, such as 48 for "0" and 45 for "-".
 
 Invariant: the output of this module is identical to the output of the types' own functions.
 """

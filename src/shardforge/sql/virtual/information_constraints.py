@@ -175,7 +175,10 @@ def _clause(reader: Reader, owner: Table | Domain, check: Check) -> str:
 
 
 def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int, ...]]]:
-    """Yield (constraint's table, its name, used table, used columns). A foreign key uses the referenced ones."""
+    """Yield (constraint's table, constraint's name, used table, used columns) for each constraint.
+
+    For a foreign key, the used table and columns are those that it references.
+    """
     for table in ctx.snapshot.tables():
         for index in visible_indexes(table):
             if index.constraint and not index.exclusion:

@@ -69,6 +69,8 @@ def pg_ts_parser(ctx: VirtualContext) -> Iterator[Record]:
 def pg_ts_template(ctx: VirtualContext) -> Iterator[Record]:
     """The available dictionary templates."""
     for name, oid in TEMPLATES.items():
+        # `owner` is the installed extension that provides the template, if any. The functions of the built-in
+        # templates have the prefix "d", as in dsimple_init.
         owner = ctx.snapshot.extensions.owner_of(oid)
         if owner is None and name == "unaccent":
             continue

@@ -1,9 +1,12 @@
-"""Stores the progress of subscriptions in meta shard rows, which commit together with the data that they describe.
+"""Defines the progress of logical replication subscriptions, both on disk and in the memory of their workers.
+
+The durable progress is stored in system rows of the meta shard, which commit together with the data that they describe.
+Their keys, which start with `s` like all system keys, are:
 
     s applied <subscription>               the position up to which all changes are applied
     s subscribed <subscription> <table>    the position at which the table was copied
 
-All positions refer to the source's log.
+A *position* is an LSN in the log of the *source*, the database that publishes the changes.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ class Applied(msgspec.Struct, frozen=True):
     """The error that ended the last attempt, if nothing was applied since."""
     updates_missing: int = 0
     deletes_missing: int = 0
-    """The numbers of changes that matched no row. A worker of release 0.6.0 resets both counts."""
+    """The numbers of updates and deletes that matched no row.
+
+    A worker of release 0.6.0 does not know these two fields, so it resets them when it rewrites the row.
+    """
 
 
 class Subscribed(msgspec.Struct, frozen=True):
@@ -58,7 +64,11 @@ class Receiving(msgspec.Struct):
     copying: list[int] = []
 
     def lag_us(self, now_us: int) -> int | None:
-        """The age of the newest applied state of the source, or None until the stream has reported a time."""
+        """The replication lag: the time since the source was in the state that has been applied here.
+
+        It is 0 if the worker is caught up and has recently heard from the source, and None until the stream has
+        reported a time.
+        """
         if not self.applied_us:
             return None
         return 0 if self.at_rest and now_us - self.received_us < _HEARD_US else max(now_us - self.applied_us, 0)
@@ -66,16 +76,21 @@ class Receiving(msgspec.Struct):
 
 @dataclass(slots=True)
 class Attempts:
-    """The state that a subscription's worker keeps across reconnections."""
+    """The state that a subscription's worker keeps across reconnections.
+
+    This includes a *pause*. A client, such as `shardforge migrate --rehearse`, requests one to stop the subscription at
+    a given position, so that it can take matching snapshots of the source and of this cluster
+    (`sql.replication.pauses`).
+    """
 
     applied_us: int
     """The last `Receiving.applied_us`, or the time at which the worker started."""
     errors: int = 0
     pause_at: int = 0
     pause_ends_ns: int = 0
-    """Until this time, the worker does not apply transactions that commit at or after `pause_at`."""
+    """When the pause expires. Until then, the worker applies no transaction that commits at or after `pause_at`."""
     paused_before: int = 0
-    """The commit position of the last transaction that was held back. All earlier ones are applied."""
+    """The commit position of the last transaction that a pause held back. All earlier transactions are applied."""
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -1,7 +1,11 @@
-"""Finds conditions that select a region of an index (`catalog.regions`): `net >> $1`, `during && $1`, `ctid = $1`.
+"""Finds the conditions on ranges, network addresses and ctid that an index scan can serve.
 
-A *region* is the part of an index whose values can have a given relation, such as "overlaps", to the other operand.
-That operand may also be an array of alternatives, as in `address <<= ANY ($1)`.
+Examples are `during && $1`, `net >> $1` and `ctid = $1`. Each compares a column with a value that is known before the
+scan starts, or with an array of alternatives, as in `address <<= ANY ($1)`.
+
+Such a condition selects a *region*: the part of the index that can contain matching rows (`catalog.regions`). A
+`Region` describes it by the value and a `Relation`, which here means a comparison such as "overlaps" or "within", not a
+table. `paths.indexes` builds access paths from the regions.
 """
 
 from __future__ import annotations
@@ -21,7 +25,11 @@ from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.paths.terms import KeyColumns
 
 _Sides = tuple[Relation | None, Relation | None]
-"""The relation that a function asserts for its first argument, and the one for its second."""
+"""The comparison that an operator's function makes, as seen from its left argument and from its right argument.
+
+For `a @> b` this is ("contains", "within"): `a` contains `b`, and `b` is within `a`. None means that an index on that
+argument cannot serve the condition.
+"""
 
 _OF_RANGES: Final[dict[str, _Sides]] = {
     "overlaps": ("overlaps", "overlaps"),
@@ -79,17 +87,24 @@ def regions_of(places: KeyColumns, number: int, conditions: Sequence[Expression]
 
 
 def ctid_regions(places: KeyColumns, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Region]:
-    """Yield the regions of the primary index that conditions on ctid select."""
+    """Yield the regions of the primary index that conditions on ctid select.
+
+    A ctid is not a physical position here (`types.tid`). It is the hidden row number or the integer primary key if
+    possible, and otherwise a digest of the row's key. A digest that a scan has read also carries the key, so its row
+    can be looked up directly. A digest that a client supplies does not, so finding its row may take a table scan.
+    """
     scan = places.scan
     ctid = next((column for column, attnum in scan.columns if attnum in CTID_COLUMNS), None)
     if ctid is None:
         return
     number = ctid_column(scan.table)
-    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # a ctid lacks the shard key
+    # A ctid that is derived from one column cannot locate its row if the shard key includes other columns.
+    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:
         return
     for own, region in _regions(places, conditions):
         if isinstance(own, tree.ColumnRef) and own.column == ctid:
-            # Resolving a client-supplied ctid digest may need a table scan, which a join must not repeat per row.
+            # In a join, the lookup is repeated for each outer row. Skip the region if each lookup could be a table
+            # scan, because the value may be a digest without its key. Row numbers are never digests.
             is_repeated = not region.many and walk.references(region.value) and not estimates.is_ctid(region.value)
             if number == ROWID_COLUMN or not is_repeated:
                 yield region

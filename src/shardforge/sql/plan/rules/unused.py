@@ -37,7 +37,7 @@ type Needed = AbstractSet[ColumnId] | None
 
 
 def without_unused_columns(relation: Relation) -> Relation:
-    """Remove unused columns, and record in each scan which of its columns are used above its conditions."""
+    """Remove unused columns, and record in `Scan.passed` which columns are still needed after each scan's filter."""
     return _Pruner(joins=False).pruned(relation, None)
 
 
