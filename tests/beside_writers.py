@@ -155,10 +155,10 @@ def watched(patch: pytest.MonkeyPatch) -> list[Table]:
     """The tables that rewriting begins to fill."""
     begun: list[Table] = []
 
-    class Watched(rewrite.Conversion):
+    class Watched(rewrite.RowConverter):
         def __init__(self, *arguments: Any) -> None:
             super().__init__(*arguments)
             begun.append(self.new)
 
-    patch.setattr(rewrite, "Conversion", Watched)
+    patch.setattr(rewrite, "RowConverter", Watched)
     return begun

@@ -28,7 +28,7 @@ from shardforge.shard.state import command
 from shardforge.shard.state.ledger import Ledger
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.shard.transport import wire
-from shardforge.sql.catalog import descriptors, named_objects
+from shardforge.sql.catalog import descriptors, extensions, indexes, named_objects
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.txn.shards.shardmap import ShardRow
 from tests.paths import ROOT
@@ -71,7 +71,8 @@ def forms() -> dict[str, Any]:
     tagged = {"call": get_args(wire.AnyCall), "answer": get_args(wire.AnyAnswer), "command": get_args(command.Command)}
     for family, members in tagged.items():
         kinds |= {f"{family} {one.__struct_config__.tag}": one for one in members if one.__struct_config__.tag}
-    catalog = [one for module in (descriptors, named_objects) for one in vars(module).values() if _is_struct(one)]
+    modules = (descriptors, extensions, indexes, named_objects)
+    catalog = [one for module in modules for one in vars(module).values() if _is_struct(one)]
     kinds |= {f"stored {kind.__name__}": kind for kind in (*STORED, *catalog)}
     return {name: shape_of(kind) for name, kind in sorted(kinds.items())}
 

@@ -114,7 +114,7 @@ def test_a_move_sends_no_subscriptions_password_in_clear(monkeypatch):
         monkeypatch.setattr(servers, "is_loopback", lambda _: False)
         assert cluster.connection_literal("passfile=p") == "'passfile=p'"
         for dsn in ("host=127.0.0.1 port=0 password=p", "postgresql://u:p@127.0.0.1:0"):
-            assert "would reach the cluster in clear" in obstacles.subscription_refusal(cluster, dsn)
+            assert "would reach the cluster unencrypted" in obstacles.subscription_refusal(cluster, dsn)
 
 
 # ---- proxies -----------------------------------------------------------------------------------------
