@@ -29,7 +29,7 @@ class _AuditSink(FileSink):
     def _make_room(self, data: bytes) -> None:
         if 0 < self._max_bytes() <= self.size:
             raise OSError(errno.EFBIG, "it has reached monitoring.audit_max_size")
-        if not data:  # a probe, before a command that is logged only after it runs
+        if not data:  # an empty write tests the file before a command that can be logged only after it runs
             os.write(self._descriptor, b"")
             disk = os.fstatvfs(self._descriptor)
             if disk.f_blocks and not (disk.f_bavail if os.geteuid() else disk.f_bfree):

@@ -1,7 +1,8 @@
-"""Implements the Blocking port with threads. fdatasync uses the event loop's threads if it has any (`datasync`).
+"""Runs blocking calls on threads, so that they do not stall the event loop. Implements `ports.Blocking`.
 
 This is a small pool of daemon threads fed by one queue. It is cheaper than `concurrent.futures` (no second future and
-no lock per call), which matters because every group commit passes through it once.
+no lock per call), which matters because every group commit passes through it once. fdatasync uses the event loop's own
+threads instead, if it has any (`datasync`).
 
 Invariant: an accepted call runs to completion, even if the task that awaits it is cancelled.
 """
@@ -51,7 +52,8 @@ class ThreadBlocking:
         """Sync files concurrently, and call `done` when all syncs have finished."""
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            # If F_FULLFSYNC fails, libuv falls back to a weaker sync and hides the error.
+            # Do not use the loop's threads where F_FULLFSYNC is needed: if it fails, libuv falls back to a weaker sync
+            # and hides the error.
             self._loop, self._loop_datasync = loop, LoopDatasync.of(loop) if FULL_SYNC is None else None
         if self._loop_datasync is None:
             sync_each(self, sync_data, descriptors, done)

@@ -114,7 +114,7 @@ def collect_some(times: CollectionTimes) -> None:
     if times.aging < AGED_SECONDS:
         gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that Python would choose
         return
-    # A full collection causes the longest pause, so skip it if the previous one found nothing.
+    # A full collection causes the longest pause, so skip it if the previous full collection found nothing.
     is_full = times.aging <= AGED_SECONDS_MAX and not times.was_in_vain
     times.was_in_vain = not gc.collect(2 if is_full else 1) and is_full
     gc.freeze()

@@ -28,7 +28,10 @@ _OBJECT_BITS: Final = 5
 
 
 class Marks:
-    """A set of objects that does not keep them alive. A `set` of addresses would cause long pauses when it resizes."""
+    """A set of objects that does not keep them alive: one flag per address, in fixed-size pages.
+
+    A `set` of addresses would cause long pauses when it resizes.
+    """
 
     def __init__(self) -> None:
         self._pages: dict[int, bytearray] = defaultdict(partial(bytearray, 1 << _PAGE_BITS - _OBJECT_BITS))

@@ -1,9 +1,11 @@
 """Lists frozen objects incrementally, and thaws selected ones. The `gc` module can do both only for all at once.
 
-An object is *frozen* if `gc.freeze` has excluded it from collections, and *thawing* undoes that. CPython keeps the
-objects of each generation in a circular linked list, called a ring here. The two words before each object point to its
-neighbours, and the ring's head is in the interpreter state. This module reads one of those words, and never writes to
-them.
+An object is *frozen* if `gc.freeze` has excluded it from collections, and *thawing* undoes that. `cycles` uses this
+module to free garbage among frozen objects without a long pause.
+
+CPython keeps the objects of each generation in a circular linked list, called a ring here. The two words before each
+object point to its neighbours, and the ring's head is in the interpreter state. This module walks the ring by reading
+the backward pointers through ctypes, and never writes to either word.
 """
 
 from __future__ import annotations

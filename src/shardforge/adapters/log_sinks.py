@@ -36,8 +36,9 @@ def _ends_within_line(path: Path) -> bool:
 
 
 class FileSink:
-    """Appends to whichever file is at the path, so others can rename, remove or truncate it without sending a
-    signal.
+    """Appends to whichever file is at the path.
+
+    Log rotation tools can therefore rename, remove or truncate the file without signalling the process.
     """
 
     def __init__(self, path: Path) -> None:
@@ -118,7 +119,7 @@ class StreamSink:
     def write(self, data: bytes) -> None:
         """Write in chunks that end at a line boundary and that a pipe writes atomically. Raises OSError."""
         try:
-            descriptor = self._stream.fileno()  # a blocked write would hold the stream's lock at exit
+            descriptor = self._stream.fileno()  # bypass the stream, whose lock a blocked write would hold at exit
         except OSError, ValueError, AttributeError:  # the stream was replaced or closed
             with suppress(ValueError, AttributeError):
                 self._stream.write(data.decode())

@@ -97,7 +97,7 @@ class Lines:
 
     def __init__(self) -> None:
         self._spent_until = 0.0
-        """Each logged line advances this by `LINE_SECONDS`."""
+        """The state of the rate limit: a time that each logged line advances by `LINE_SECONDS`."""
         self._longest: Turn | None = None
         self._untold = 0
 
@@ -130,7 +130,7 @@ class LongTurns:
         self._last = self._read()
         """The clock and the CPU times when the timer last fired."""
         self._seen = (0.0, Work())
-        """The firing time that preceded the watchdog's last inspection, and the work that it saw."""
+        """When the timer last fired before the watchdog's latest inspection, and the work that the inspection saw."""
         self._timer: asyncio.Handle | None = None
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="long turns", daemon=True)

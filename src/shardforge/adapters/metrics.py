@@ -162,7 +162,7 @@ class MachineCollector(Collector):
             up.add_metric([str(node)], bool(families))
             for family in families:
                 whole = merged.setdefault(family.name, Metric(family.name, family.documentation, family.type))
-                # A lag metric keeps its own `node` label, which identifies the follower.
+                # A replication lag metric keeps its own `node` label, which identifies the lagging Raft follower.
                 whole.samples += [one._replace(labels={"node": str(node), **one.labels}) for one in family.samples]
         yield from merged.values()
 

@@ -67,7 +67,7 @@ def _context(parent: Parent | None) -> Context:
 def start_tracing(node_name: str, endpoint: str) -> tuple[Callable[[Span], None], Callable[[], None]]:
     """Return two functions: one records a finished statement as a span, and the other flushes and shuts down."""
     provider = TracerProvider(
-        ALWAYS_ON,  # the SDK samples too late: even a dropped span costs as much as a point read
+        ALWAYS_ON,  # the caller samples, because in the SDK even a dropped span costs as much as a point read
         Resource.create({"service.name": "shardforge", "service.instance.id": node_name}),
     )
     exporter = _exporter(endpoint)

@@ -1,4 +1,7 @@
-"""Opens replication connections to publishers through libpq, which handles connection strings, TLS and SCRAM."""
+"""Opens the connections over which subscriptions receive logical replication from a publisher.
+
+libpq handles connection strings, TLS and SCRAM. It is used in non-blocking mode, driven by the event loop.
+"""
 
 from __future__ import annotations
 

@@ -106,10 +106,9 @@ class Backup(msgspec.Struct, frozen=True):
     key: str = ORIGINAL
     """The id of the encryption key, if the destination is encrypted."""
     overlaps: tuple[Timestamp, ...] | None = None
-    """The end timestamps (`until`) of other backups that ended after `after`, and that the cluster confirmed as its
-    own.
+    """The end timestamps (`until`) of other backups that overlap this one: they ended later than this one's `after`.
 
-    None if this was not checked, as in backups of release 0.5.0.
+    Only backups that the cluster confirmed as its own are included. None if this was not checked, as in release 0.5.0.
     """
 
     @property
@@ -136,7 +135,7 @@ class Backup(msgspec.Struct, frozen=True):
     def first(self) -> Timestamp:
         """The earliest recovery point.
 
-        It is never before this history began (`Lineage.began`), as the cluster may have lost earlier commits.
+        It is never before the cluster's current history began (see `lineage`), as earlier commits may have been lost.
         """
         return min(max(self.since, self.lineage.began), self.until)
 
@@ -248,7 +247,7 @@ class Archive:
         return await read_header(self.place) == self.header
 
     async def keep_header(self) -> None:
-        """Store the header wherever it is missing, including full backups of earlier releases. See `check_header`."""
+        """Write any missing copies of the header, including those that full backups of earlier releases lack."""
         await check_header(self.place, self.header)
         survey = await self.remembered()
         for full in (backup.id for backup in survey.usable if backup.full):
@@ -324,7 +323,7 @@ class Archive:
         return self._listing.folders.get(backup)
 
     def is_long_unlisted(self, now: Timestamp) -> bool:
-        """Whether a complete listing is overdue. With short backup intervals, background work lists earlier."""
+        """Whether a complete listing is overdue. With short backup intervals, background work lists before that."""
         return 0 < self._listed_until <= now - 2 * RELIST_SECONDS * 1_000_000
 
     def _is_stale(self, survey: Survey) -> bool:

@@ -82,7 +82,7 @@ class _Waiting:
 
 
 class FilePages:
-    """Reads backup pages from a replica's files, using this process's replica or else the leader's."""
+    """Has a worker read backup pages from a replica's files: this process's replica, or else the leader's."""
 
     def __init__(self, coordinator: Coordinator, history: History, workers: Workers) -> None:
         self._coordinator = coordinator
@@ -106,7 +106,8 @@ class FilePages:
             return None
         shard = self._coordinator.router.shard_of(place.key)
         if wanted.after and place == HistoryCursor(shard.descriptor.span.start):
-            return None  # most shards have few changes, so a worker takes over only if a page ends inside the shard
+            # Most shards have few changes, so an incremental backup reads a shard's first page without a worker.
+            return None
         return await self._read_here(wanted, cursor) or await self._read_at_leader(shard, wanted, cursor)
 
     async def _read_at_leader(self, shard: Shard, wanted: Wanted, cursor: bytes) -> Page | None:

@@ -115,7 +115,7 @@ class Held(msgspec.Struct, frozen=True):
     cluster: str = ""
     """The cluster's id."""
     newest: Timestamp = Timestamp(0)
-    """An upper bound on the timestamps of this cluster's backups at the destination."""
+    """The timestamp of the newest backup that was recorded before its manifest was written. No backup is later."""
     keep_seconds: float = 0.0
     """The remaining time for which the cluster retains every change since `last`. 0 if it does not retain them."""
 

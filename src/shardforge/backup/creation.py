@@ -132,7 +132,7 @@ class _Attempt:
         return backup
 
     async def _facts(self, survey: Survey, held: Held, *, has_changes: bool) -> Facts:
-        """Claim the destination, and reconcile the cluster's records with the listing."""
+        """Record this cluster as the destination's owner, and reconcile its protected timestamps with the listing."""
         cluster, archive, asked = self._cluster, self._archive, self._asked
         claim, lineage = await admit(archive, survey.usable, held, take_over=asked.take_over)
         # Another backup may have finished before the hold, and files may have disappeared during a long interval.
@@ -152,7 +152,8 @@ class _Attempt:
             facts = facts._replace(usable=(await archive.remembered()).usable)
             match step := decisions.next_step(self._asked, facts):
                 case Refuse(_, started):
-                    if await holds.still_held(cluster, replace(started, hold=self._hold)):  # do not renew its hold
+                    # Pass our hold's name, so as not to renew the other backup's hold.
+                    if await holds.still_held(cluster, replace(started, hold=self._hold)):
                         raise QueryError(f"process {started.process} is making a backup at this destination", "55006")
                 case Begin():
                     return await self._begin(step, facts, on_full)
@@ -225,7 +226,8 @@ async def finish_full(
         backup = _manifest(draft, started.cluster, began, ())
         await archive.write(f"{name}/manifest", backup)
         await archive.folder(name)
-        if decisions.last_full((await archive.remembered()).usable) == name:  # else a command has made a later one
+        # Else a backup command has made a later full backup.
+        if decisions.last_full((await archive.remembered()).usable) == name:
             await holds.tell_of_full(cluster, archive, backup)
         await _tidy(cluster, archive, draft)
         return backup

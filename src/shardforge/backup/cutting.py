@@ -33,7 +33,7 @@ Page = list[list[memoryview]]
 _LONG_LIST: Final = b"\xdd"
 """The MessagePack type byte of an array with a four-byte length."""
 _MARK_STEP: Final = 8
-"""Marks (see `Outlook`) thin out: the gap between two is their distance from the current page divided by this."""
+"""The gap between two marks (see `Outlook`) is their distance from the current page divided by this number."""
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
@@ -57,7 +57,8 @@ async def pages_of(
             page: Page = [[] for _ in fronts]
             size, high = 0, b""
             while any(front.last for front in fronts) and (not size or size < min(sent, page_bytes)):
-                # The full backup has most of the bytes, so its blocks are split only where the other backups are dense.
+                # The full backup has most of the bytes, so a page ends with one of its blocks, unless an incremental
+                # backup reaches its share of the page first.
                 ends = [fronts[0].last] + [await front.reach(share) for front in fronts[1:]]
                 high = min(filter(None, ends))
                 for blocks, front in zip(page, fronts, strict=True):

@@ -125,7 +125,7 @@ def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse 
     if started.beside and _is_own(started.cluster, facts.held):
         is_asked_again = started.by_command and asked.full
         if asked.in_series or not (is_asked_again or one.maker is Maker.LONG_GONE):
-            return None  # see `left_fulls`
+            return None  # the series finishes or discards it (see `left_fulls`)
         if not is_asked_again or name < last_full(facts.usable):
             return Discard(name)
     # If no file has been stored yet, restarting at a later timestamp costs nothing.
@@ -139,7 +139,7 @@ def _can_go_on(started: Started, asked: Asked, facts: Facts) -> bool:
         return False
     if not _is_own(started.cluster, facts.held) or until < facts.lineage.began:
         return False
-    return not 0 < after < min(since, facts.held.full)  # else its deletions were released by a full backup
+    return not 0 < after < min(since, facts.held.full)  # else a later full backup has released deletions that it needs
 
 
 def new_backup(asked: Asked, facts: Facts) -> Begin:
@@ -152,7 +152,7 @@ def new_backup(asked: Asked, facts: Facts) -> Begin:
     if needed and needed[0].until < began:  # a take-over was interrupted before its full backup
         needed = []
     has_ended = bool(needed) and (asked.full or _has_ended(needed, asked, facts))
-    # A series continues concurrently with the full backup.
+    # A series keeps making incremental backups while the full backup runs.
     is_beside = has_ended and (asked.in_series or held.keep_seconds > 0)
     is_full_due = is_beside and asked.in_series
     base = base_in(needed) if needed and (is_full_due or not has_ended) else None
@@ -198,14 +198,15 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
     for backup in backups:
         if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
             reached = backup.until
-    return reached if reached == held.newest else held.last  # any other may be from a copy of the cluster's disks
+    return reached if reached == held.newest else held.last  # any other end may belong to a clone of the cluster
 
 
 def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
     """Return the chain to build on: that of the backup ending at `last`, else the last full backup alone, else []."""
     known = {backup.until: backup for backup in backups if backup.until <= since}
     needed = chain(backups, known[last]) if last in known else []
-    # The cluster is notified of a full backup only after the destination has it.
+    # The cluster is notified of a full backup only after the destination has it, so a concurrent full backup may be
+    # newer than `held.full`.
     if needed and (needed[0].until == held.full or (needed[0].beside and needed[0].until > held.full > 0)):
         return needed
     return [known[held.full]] if held.full in known else []

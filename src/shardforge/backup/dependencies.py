@@ -97,7 +97,7 @@ class Dependencies:
         self.notices: Notices = {}
 
     def has(self, reference: Reference) -> bool:
-        """Whether a restored object can keep a reference."""
+        """Whether the target database will have the referenced object, so that a restored object can keep it."""
         kind, oid = reference
         if kind is Kind.LINK:
             return oid in self._own
@@ -193,7 +193,7 @@ class Dependencies:
         return {other for other in used if other in self._holders and not is_built_in(other)}
 
     def _is_same(self, oid: int) -> bool:
-        """Whether an object has a namesake that accepts all its values or returns the same results."""
+        """Whether an object's namesake is equivalent: it accepts all the same values, or returns the same results."""
         found = self._holders[oid]
         if oid in self._own or self.namesake(oid) is None:
             return False

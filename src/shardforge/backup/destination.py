@@ -188,7 +188,7 @@ class StoredDestination:
             return self._listed(prefix, start)
         try:
             return self._listed("", start)
-        except InvalidPathError:  # a foreign key such as `logs//x` fails its whole page of the listing
+        except InvalidPathError:  # another program's object such as `logs//x` fails its whole page of the listing
             return self._listed_by_folder(start)
 
     def _listed(self, prefix: str, start: str) -> dict[str, int]:
@@ -231,7 +231,10 @@ def _client(url: str, *, is_large: bool) -> Any:
 
 
 def _needs_checksums(url: str) -> bool:
-    """Whether to enable upload checksums, which S3 requires under object lock. The opt-out is that of AWS's tools."""
+    """Whether to enable upload checksums, which S3 requires under object lock.
+
+    They can be turned off with the environment variable that AWS's own tools use.
+    """
     is_off = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
     return SCHEMES[url.partition("://")[0]] == "AWS" and not is_off and "AWS_CHECKSUM_ALGORITHM" not in os.environ
 

@@ -52,7 +52,8 @@ def publish_new(staged: Path, file: Path) -> None:
     except OSError as error:
         if error.errno not in _NO_LINKS:
             raise
-        # An exclusive create is conditional, like a link. Until the rename, readers reject the empty file as corrupt.
+        # The file system has no hard links, so reserve the name with an exclusive create, which also fails if it
+        # exists. Until the rename, readers reject the empty file as corrupt.
         file.touch(0o600, exist_ok=False)
         staged.replace(file)
 
@@ -67,8 +68,9 @@ def part(file: Path, start: int, length: int) -> bytes:
 
 
 def _hand_over(root: Path, chown: Callable[[int, int], None]) -> None:
-    """When running as root, chown a new file to the destination's owner, so that scheduled backups can read and prune
-    it.
+    """When running as root, chown a new file to the destination's owner.
+
+    Otherwise scheduled backups could not read or prune it.
     """
     if os.geteuid() == 0:
         owner = (root / HEADER if (root / HEADER).exists() else root).stat()
@@ -116,7 +118,7 @@ def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]
 def delete(root: Path, files: Sequence[str]) -> None:
     """Delete files, and then their folders if these contain only temporary files of killed writers."""
     links = {folder for name in files for folder in Path(name).parents[:-1] if (root / folder).is_symlink()}
-    for link in links:  # that backup is stored elsewhere, so delete only the link, along with its last manifest
+    for link in links:  # a symlinked backup is stored elsewhere: delete only the link, once no manifest is to remain
         if all(name in files for name, _ in names(root, str(link)) if _is_manifest(name)):
             (root / link).unlink(missing_ok=True)
     files = [name for name in files if links.isdisjoint(Path(name).parents)]

@@ -1,8 +1,9 @@
 """Reads and maintains the header of a backup destination: a file with its id, and the salt needed for decryption.
 
-Invariant: a full backup and its successors depend on no older object. But the header is the oldest object, so an object
-store's lifecycle rule expires it first. Each full backup therefore has a copy of it. Any copy can open the destination,
-and the next backup rewrites the header. The header never changes, even when the key does.
+A full backup and the incremental backups that follow it must depend on no older object, so that an object store's
+lifecycle rule can safely expire old objects. But the header is the oldest object, so such a rule expires it first. Each
+full backup therefore has a copy of it. Any copy can open the destination, and the next backup rewrites the header. The
+header never changes, even when the key does.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ async def still_held(cluster: Cluster, started: Started) -> bool:
 def _held_seconds(started: Started) -> float:
     """Return the lifetime of a backup's hold.
 
-    That of a concurrent full backup must last until after the next backup.
+    The hold of a concurrent full backup must last until after the next incremental backup.
     """
     return max(PROTECTION_SECONDS, started.keep_seconds if started.beside else 0.0)
 
@@ -109,9 +109,10 @@ async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own:
         raise StorageError(message, "55006", hint="Make the backup again.")
     if backup.full:
         await tell_of_full(cluster, archive, backup)
-    # If `own` is 0, `backup run` had to wait for this backup, so its request gets all the time that remained when this
-    # backup began. And this backup releases no versions: it may have gone to a copy of the destination, which has the
-    # same id, while `run` writes to the original.
+    # `own` is 0 for a one-off backup, and `left` then belongs to `backup run`. That command had to wait for this
+    # backup, so its request gets all the time that remained when this backup began. A one-off backup also releases no
+    # versions: it may have gone to a copy of the destination, which has the same id, while `backup run` writes to the
+    # original.
     changes = joined((one.since, one.until) for one in backups)
     since = next(first for first, last in changes if first <= until <= last) if own else until
     seconds = own or left
@@ -145,7 +146,7 @@ async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held:
     last = next((backup for backup in reversed(survey.usable) if backup.full), None)
     if last is None or not (last.beside and last.cluster == held.cluster and last.until > held.full > 0):
         return
-    # It may have been made by a copy of the cluster's disks.
+    # The full backup may have been made by a clone of the cluster, so require that our newest backup builds on it.
     own = [backup for backup in survey.usable if backup.until == held.newest]
     if any(chain(survey.usable, backup)[0].id == last.id for backup in own):
         await tell_of_full(cluster, archive, last)

@@ -92,9 +92,9 @@ def is_outweighed(chain: Sequence[Backup]) -> bool:
 def base_in(chain: Sequence[Backup]) -> Backup:
     """Choose the backup in a chain that becomes the base of the next backup.
 
-    The last backup is chosen, as long as merges keep the chain short. Otherwise an earlier one is chosen, and the new
-    backup repeats the changes of those after it. The chosen backup must span at least twice as much time as they do
-    together, so each row is read again only a few times.
+    The last backup is chosen, as long as merges keep the chain short. Otherwise an earlier backup is chosen, which
+    shortens the chain, and the new backup repeats the changes of the skipped backups. The chosen backup must span at
+    least twice as much time as the skipped ones together, so each row is read again only a few times.
     """
     if len(chain) < CHAIN_MAX or (len(chain) < 4 * CHAIN_MAX and any(backup.level for backup in chain[-CHAIN_MAX:])):
         return chain[-1]

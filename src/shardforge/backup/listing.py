@@ -90,7 +90,7 @@ class Listing[T]:
 
         kept = {folder: one for folder, one in self.folders.items() if not counts(folder)}
         folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
-        if folders != self.folders:  # otherwise results computed from them stay valid
+        if folders != self.folders:  # keep the old dict if nothing changed, so that results computed from it stay valid
             self.folders = folders
         for other, scopes in self._overtaken.items():
             if other < number:

@@ -94,7 +94,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     made: tuple[tuple[int, int], ...] = ()
     """The (database, table storage) pairs that the restore has created. Storage 0 denotes the database itself."""
     attempt: int = 0
-    """Distinguishes the plan from those of earlier restores with the same name, which other nodes may have cached."""
+    """Identifies this attempt, because other nodes may have cached the plan of an earlier restore of that name."""
     renewed: Timestamp = Timestamp(0)
     """The timestamp from which `expires_us` was computed."""
 
@@ -253,7 +253,8 @@ class LocalCluster:
 
     async def finish_restore(self, name: str) -> None:
         """Make everything that was restored visible atomically."""
-        # With millions of commit keys the work outlasts the call. A retry of the call then waits for it.
+        # With millions of idempotency records to restore, the work outlasts the call. So it runs as a separate task,
+        # and a retry of the call waits for it.
         await outcome_of(self._catalog.peers.tasks.spawn(self._finish(name)))
 
     async def _finish(self, name: str) -> None:
@@ -347,7 +348,8 @@ class LocalCluster:
         async def wait() -> None:
             await clock.sleep(TICK_SECONDS)
             while lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
-                await clock.sleep(TICK_SECONDS)  # a round allocates a timestamp, whose log entry would wake all nodes
+                # Each check allocates a timestamp, whose log entry would wake all nodes.
+                await clock.sleep(TICK_SECONDS)
 
         async def cancel_abandoned() -> None:
             for name, state in (await self._states()).items():

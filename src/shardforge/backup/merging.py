@@ -40,7 +40,7 @@ GRACE_SECONDS: Final = limits.declare(__name__, "GRACE_SECONDS", 300, small=2)
 Most readers of the parts finish within it, and need not switch to the merged backup.
 """
 _STEP_PAIRS: Final = limits.declare(__name__, "_STEP_PAIRS", 256, small=4)
-"""The maximum number of pairs per part in one sort, because sorting holds the GIL."""
+"""The maximum number of versions taken from each part for one sort, which must be short as it holds the GIL."""
 REST_IN_A_NODE: Final = 6.0
 """On a node, a merge sleeps for this multiple of its sorting time, because a sorting thread stalls the event loop."""
 
@@ -74,7 +74,8 @@ async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[
             await _remove_parts(archive, survey, is_merging=bool(after))
             if due is None:
                 return made
-            await archive.place.delete([f"{due.parts[-1].id}/started"])  # a finished backup does not need it
+            # Tests the permission to delete; a finished backup does not need this file.
+            await archive.place.delete([f"{due.parts[-1].id}/started"])
         except StorageError as error:
             if error.sqlstate != "42501":
                 raise

@@ -101,7 +101,10 @@ class LostMemberships:
         return found
 
     def with_restrictions_kept(self, found: Descriptor, known: Collection[int]) -> Descriptor:
-        """Return the object with each restrictive policy extended to the `known` roles that would escape it."""
+        """Return the object with each restrictive policy extended to the `known` roles that would escape it.
+
+        A role escapes a policy if the policy applied to it only through a membership that is lost.
+        """
         if not self._groups or not isinstance(found, Table):
             return found
         return replace(

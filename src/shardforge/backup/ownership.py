@@ -30,9 +30,9 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
-"""How far back, in timestamps, a cluster is sure to remember its newest backup.
+"""The period for which a cluster is sure to remember its newest backup, as a difference of timestamps.
 
-This holds even while timestamps advance more slowly than wall-clock time.
+It is a fraction of the record's lifetime, because timestamps can advance more slowly than wall-clock time.
 """
 _HINT: Final = (
     "Give each cluster its own destination. If this cluster has replaced the other one, as after a restore,"
@@ -179,7 +179,7 @@ def _locked_out(reason: MissingKey) -> QueryError:
 
 
 def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
-    """Whether a copy of this cluster has made a backup: one that has our id, but is newer than any that we made."""
+    """Whether a clone of this cluster has made a backup: it has our cluster id, but is newer than any of ours."""
     recent = max(held.newest, held.timestamp - _REMEMBERED_US)
     return any(backup.cluster == held.cluster and backup.until > recent for backup in backups)
 

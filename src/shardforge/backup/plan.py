@@ -93,7 +93,7 @@ class Plan(msgspec.Struct, frozen=True):
     tables: tuple[tuple[Table, Table], ...]
     """Pairs of a table's descriptor in the backup and its new descriptor."""
     positions: dict[int, bytes]
-    """The positions of sequences, keyed by their new storage numbers."""
+    """The current values of the sequences, encoded, and keyed by their new storage numbers."""
     notices: tuple[str, ...] = ()
     """Notices for the user."""
     types: dict[int, int] = {}

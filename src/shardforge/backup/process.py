@@ -29,9 +29,7 @@ class Process:
     pid: int
     wall_us: Callable[[], int]
     birth_of: Callable[[int], str | None] = lambda _pid: None
-    """Returns the start time of the process with a pid: empty if it is unavailable, None if there is no such
-    process.
-    """
+    """Returns a pid's start time: empty if it is unavailable, or None if there is no such process."""
     namespace: str = ""
     """Identifies the boot and the pid namespace in which `pid` is valid. A host name alone does not identify them."""
     making: set[tuple[str, str]] = field(default_factory=set)

@@ -39,7 +39,7 @@ from shardforge.scheduler.waiting import spawn
 from shardforge.sql.catalog.replication import slots
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
-"""A page of blocks ends when it reaches this size. Each page becomes one file."""
+"""The size at which a page of backup blocks ends. The node writes each page as one sorted file."""
 UNDER_WAY: Final = 3
 """The number of pages in flight to the cluster."""
 

@@ -60,7 +60,7 @@ class _Reading(ABC):
 
     @abstractmethod
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
-        """Return the backups to read if `last` covers the timestamp, or an empty list if `last` is unsuitable."""
+        """Return the backups to read instead, given that `last` covers the timestamp. Empty if `last` is unsuitable."""
 
     async def _find_again(self) -> bool:
         """After a failed read, switch to the merged backups that replaced ours. Returns False if there are none."""
@@ -78,7 +78,10 @@ class _Reading(ABC):
     async def _lasting[T](
         self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes]]], behind: bytes
     ) -> AsyncGenerator[tuple[T, bytes]]:
-        """Yield the parts that `read` yields after a key, each with its last key. After a merge, `read` is resumed."""
+        """Yield the batches that `read` produces after the key `behind`, each with its last key.
+
+        If a merge deletes a backup meanwhile, `read` is called again and continues in the merged backup.
+        """
         while True:
             try:
                 async with aclosing(read(behind)) as parts:
@@ -146,7 +149,10 @@ class Changes(_Reading):
 
 
 def tells_changes(backup: Backup, after: int) -> bool:
-    """Whether a backup has every key that changed after a timestamp. A full one lacks deletions before `since`."""
+    """Whether a backup has every key that changed after a timestamp.
+
+    A full backup does not record the deletions before its `since`.
+    """
     return backup.since <= after or 0 < backup.after <= after
 
 
@@ -407,7 +413,7 @@ async def moment_of(archive: Archive, at: datetime | None) -> tuple[Timestamp | 
     if at is None:
         return None, 0
     backups, time_us = await archive.backups(), round(at.timestamp() * 1_000_000)
-    if any(backup.until == time_us for backup in backups):  # a program took the value from a manifest
+    if any(backup.until == time_us for backup in backups):  # the caller passed a manifest's exact timestamp
         return Timestamp(time_us), 0
     timeline = timeline_of(backups)
     timestamp = timeline.timestamp_at(time_us)

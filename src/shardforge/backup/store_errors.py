@@ -48,13 +48,13 @@ _LIMITED_STORE: Final = (
     " If it supports no conditional writes, set AWS_CONDITIONAL_PUT=disabled."
 )
 _ANSWER: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
-"""obstore's exceptions have no field for the provider's code. Their message quotes its XML."""
+"""Extracts the provider's error code and message from the XML in an obstore exception, which has no such fields."""
 _DELETION: Final = re.compile(r"\(code: ([\w.]+)\)")
 """Matches the code of a failed deletion within a successful batch response."""
 _URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
 _SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
 _SECRET_LENGTH_MIN: Final = 6
-"""A shorter value would match parts of ordinary words."""
+"""Shorter secrets are not removed from messages, because they would match parts of ordinary words."""
 
 
 @contextmanager

@@ -127,9 +127,9 @@ class _Family:
             if isinstance(found, SequenceDescriptor | ExtendedStatistics) and self._is_linked(found):
                 yield found
             elif isinstance(found, SequenceDescriptor) and found.id in drawn:
-                # A table restored under its old name replaces the original, so it keeps sharing the sequence to avoid
-                # repeating values of other tables. A renamed copy gets its own sequence, so that it does not use up
-                # their values.
+                # The table uses a sequence that it does not own. A renamed copy gets its own sequence, so that it does
+                # not use up the values of other tables. A table restored under its old name does not get here: it
+                # replaces the original, and keeps sharing the sequence so as not to repeat those tables' values.
                 table, column = drawn[found.id]
                 yield replace(found, schema_id=table.schema_id, owned_by=(table.id, column.id), identity=False)
 
@@ -182,7 +182,7 @@ class _Family:
         return replace(new, query=query, populated=new.populated or query is None, inheritance=self._inheritance(new))
 
     def _told(self, table: Table, omission: Omission) -> Iterator[tuple[str, Omitted]]:
-        """Yield the notice for a part that a table has lost. A link that only mirrors another one has no notice."""
+        """Yield the notice for a part that a table has lost. A link that only mirrors another link has no notice."""
         holder, field, value, cause = omission
         needs = f"it needs {self._around.describe(cause.oid)}"
         if isinstance(value, ForeignKey | Index) and value.parent in self._own:
@@ -268,7 +268,7 @@ class _Family:
         tree, aliases = deepcopy(parse_query(query.query)), set(query.former_names)
         for node in _nodes(tree, "ColumnRef"):
             qualifier = tuple(field.get("String", {}).get("sval") for field in node["fields"][:-1])[-2:]
-            if qualifier in renamed:  # an alias has no schema
+            if qualifier in renamed:  # a schema-qualified column reference cannot be redirected by an alias
                 raise MissingError(Reference(Kind.NAMED, renamed[qualifier]))
         for node in _nodes(tree, "RangeVar"):
             if (oid := renamed.get((node.get("schemaname", ""), node["relname"]))) is not None:

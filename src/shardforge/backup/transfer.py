@@ -1,4 +1,8 @@
-"""Transfers pages and row lists in parts when they exceed the message size. One row can be hundreds of MB."""
+"""Lets a backup or a restore transfer a page of rows in several parts when it exceeds the message size.
+
+One row can be hundreds of MB. For a backup, the node caches the page while the client fetches its parts. For a restore,
+the node collects the parts of an encoded list of rows until the list is complete.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Verifies stored backups, and prunes those that are no longer needed."""
+"""Implements `backup verify` and `backup prune`, and reports which encryption keys are still needed.
+
+Verification reads the stored backups back and checks them. Pruning deletes the backups that are not needed to restore
+any time within the retention period. A *recovery point* is a time that can be restored, and a *chain* is a full backup
+with the incremental backups that build on it.
+"""
 
 from __future__ import annotations
 

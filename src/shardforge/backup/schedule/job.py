@@ -1,7 +1,8 @@
-"""The job that makes scheduled backups according to the `backup.*` settings. It runs on the cluster's controller.
+"""The job that makes scheduled backups according to the `backup.*` settings.
 
-A `Series` makes the backups, and reports to this job, which keeps a `Record` for the status and for the next
-controller. Concurrently, a *round* runs every second:
+It runs on the *controller*, the one process of the cluster that runs cluster-wide jobs. A `Series` is the loop that
+makes the backups. It reports to this job, which keeps a `Record` for the status and for the next controller.
+Concurrently, a *round* runs every second:
 
 1. It starts, stops or reconfigures the series to match the settings.
 2. It records an event if the backups have started or stopped failing.
@@ -333,7 +334,7 @@ class ScheduledBackups:
         asked = await self._store.oracle.next()
         while (series := self._series) is not None and self._opened_with[0] == self._config.destination:
             backup = await series.now()
-            if backup.until >= asked:  # else it only finished an interrupted backup
+            if backup.until >= asked:  # else the attempt only finished an older, interrupted backup
                 return backup.time_us
         self._changed.send()
         raise _not_ready()
@@ -356,7 +357,8 @@ class ScheduledBackups:
         if backup.beside:
             self._note(record)
             return
-        if record.failing_us and backup.full and record.sqlstate == _REFUSED:  # refused just before a take-over
+        # A take-over has since resolved the refusal.
+        if record.failing_us and backup.full and record.sqlstate == _REFUSED:
             record = replace(record, error="", sqlstate="", error_us=0)
         self._note(replace(record, newest=backup.until, failing_us=0))
 
@@ -373,7 +375,10 @@ class ScheduledBackups:
         self._note(replace(self._known(), spans=spans[-SPANS_MAX:]))
 
     def chore_ended(self, chore: str, error: DatabaseError | None) -> None:
-        """Record a chore's outcome. Only its first consecutive failure is logged, and it never hides a backup error."""
+        """Record the outcome of background work, such as merging or pruning.
+
+        Only the first of consecutive failures is logged, and it never replaces the error of a failing backup.
+        """
         record = self._known()
         if error is None:
             if chore in record.neglected:

@@ -1,7 +1,8 @@
-"""Defines the controller's record of its scheduled backups.
+"""Defines the persistent state of scheduled backups: the destination, the restorable times and the last error.
 
-The record is a row in the meta shard, which holds the cluster's metadata. So it is immediately available to the next
-process that becomes the controller.
+The controller, the process that runs cluster-wide jobs, writes this record and derives the backup status from it. The
+record is a row in the meta shard, which holds the cluster's metadata, so it is immediately available to the next
+controller. Its key, in which `s` is the prefix of the meta shard's keys, is:
 
     s backup schedule    exists while a destination is set
 

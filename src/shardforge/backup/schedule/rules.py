@@ -44,7 +44,7 @@ class Terms(NamedTuple):
     keep: float
     """The retention period. 0 disables pruning."""
     outage: float
-    """How long the cluster retains every change, in addition to a few intervals."""
+    """How long backups may fail, beyond three intervals, before the cluster stops retaining every change."""
 
     @property
     def held(self) -> float:
@@ -87,7 +87,8 @@ def stall_seconds(read_bytes: int) -> float:
 def pruned_before(terms: Terms, newest_us: int, now_us: int) -> int:
     """Return the time before which recovery points may be pruned.
 
-    The earlier of two clocks is used, so a clock that runs ahead cannot cause deletions.
+    The retention period is counted back from the earlier of the newest backup's time and the current time, so a clock
+    that runs ahead cannot cause deletions.
     """
     return min(newest_us, now_us) - round(terms.keep * 1e6) if terms.keep else 0
 

@@ -3,10 +3,8 @@
 A standby cluster applies the primary's backups in *steps*, and calls `take_rules` just before each step commits. The
 new rules are committed and reach every process first, so no row is ever visible under older rules.
 
-    s standby rules    the metadata row with the primary's values as of the last step
-
-A setting counts as the standby's own if its stored value differs from the primary's last value, or if a configuration
-file sets it.
+The metadata row `standby rules` holds the primary's values as of the last step. A setting counts as the standby's own
+if its stored value differs from the one in that row, or if a configuration file sets it.
 """
 
 from __future__ import annotations

@@ -129,7 +129,8 @@ class Applier:
             tables, read = await unreadable_tables(self._catalog, definitions)
             plan = plan_of(tables)
             keys = await run_preemptible(Keys, plan.tables, OidMap({}), read)
-            if any(map(keys.key, await changes.sample(keys.spans))):  # else they fill less than a block
+            # Else their rows fill less than a block, and need no files.
+            if any(map(keys.key, await changes.sample(keys.spans))):
                 record = await self._begin_ahead(record, step, tables, definitions)
                 await self._land(changes, plan, keys, record)
                 rows = _not_landed(rows, keys)
@@ -149,7 +150,8 @@ class Applier:
         definitions = await _gathered(_as_versions(state, _DEFINITIONS))
         if record.stage in (Stage.LANDING, Stage.ABANDONED):
             record = await self._end_landing(record)
-        await self._wait_for_purge()  # the backup may still have a table that the standby's history has dropped
+        # The backup may still have a table that was dropped here, whose purge must finish first.
+        await self._wait_for_purge()
         tables = await run_preemptible(lambda: list(tables_in(definitions)))
         await self._commit_step(record, step, differences(self._catalog, state, tables), definitions, [])
 
@@ -244,7 +246,8 @@ class Applier:
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             still(await read_record(self._coordinator))
-            transaction.writes.rewrites = True  # no locks record which versions become garbage
+            # With no row locks, nothing else records that these writes replace old versions.
+            transaction.writes.rewrites = True
             async with aclosing(rows) as parts:
                 async for part in parts:
                     transaction.put_all(list(part.items()), ())  # a standby has no other writers

@@ -29,7 +29,7 @@ GRACE_SECONDS: Final = 10.0
 """How long a step waits for readers. Meanwhile, new readers of its tables queue behind it."""
 _AGAIN_SECONDS: Final = 0.5
 _UNREAD: Final = ("version", "comment", "column_comments", "acl", "column_acls")
-"""The fields of any relation that can change without affecting readers. A change of any other field is a conflict."""
+"""The fields of any relation that can change without affecting readers. See also `_GROWING`."""
 _GROWING: Final = (
     *("indexes", "foreign_keys", "triggers", "partitions"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),

@@ -4,11 +4,10 @@
 the oid counter are copied.
 
 Some rows refer to stored data that the standby's readers must not see: temporary objects, restore plans, and *drop
-markers*. A drop marker names the data of a table (a *storage*) that DDL is still filling or has dropped. Normally the
-background *purge* deletes that data. The standby stores all these rows *aside*, under a prefix that the purge ignores.
-The transaction id counter is stored there too.
-
-    s standby aside <the primary's key>
+markers*. A drop marker names the data of a table (a *storage*) that DDL is still filling or has dropped. On the
+primary, the background *purge* deletes that data. The standby must keep it until the primary has decided its fate, so
+it stores all these rows *aside*: under the prefix `standby aside`, followed by the primary's key. The purge ignores
+that prefix. The primary's transaction id counter is stored there too.
 
 Invariant: a storage or an index is purged once neither a descriptor nor an aside row refers to it. At that point the
 standby writes a drop marker of its own.
@@ -69,8 +68,9 @@ def tables_in(rows: Mapping[bytes, bytes | None]) -> Iterator[Table]:
 
 
 async def put_aside(transaction: Transaction, rows: Versions) -> None:
-    """Store table definitions aside before their rows are ingested, so that the rows are purged if the step is
-    abandoned.
+    """Store table definitions aside before their rows are ingested.
+
+    This ensures that the rows are purged if the step is abandoned.
     """
     naming = (codec.CATALOG_PREFIX, codec.DROPPED_PREFIX, PLANS_PREFIX)
     await put_locked(transaction, {_ASIDE + key: value for key, value in rows.items() if key.startswith(naming)})
@@ -185,7 +185,7 @@ async def write_definitions(
     await take_oids(transaction, rows)
     await put_locked(transaction, writes)
     if translation.ahead:
-        await coordinator.oracle.next()  # another controller may have written them at later timestamps
+        await coordinator.oracle.next()  # another controller may have written those tables' rows at later timestamps
         catalog.note_unseen(translation.ahead)
     return [*translation.removed, *translation.made]
 
@@ -200,8 +200,9 @@ class _Translation:
         self.removed: list[Change] = []
         self.made: list[Change] = []
         self.ahead: list[int] = []
-        """The storages of new tables whose rows were committed earlier, so that older snapshots could see
-        some of them.
+        """The storages of new tables whose rows were committed before this step.
+
+        Older snapshots could see some of those rows.
         """
         self._catalog = catalog
         self._before = aside
@@ -252,7 +253,8 @@ class _Translation:
             for name in old_names:
                 self._names.setdefault(name, None)
             kind = KIND_OF[type(old)]
-            # Objects may have swapped names. Only these kinds support that without being removed first.
+            # A renamed object is removed and re-added, because objects may have swapped names. The kinds listed here
+            # support a swap without that.
             if (
                 new is None
                 or is_other
@@ -287,7 +289,7 @@ class _Translation:
             living += [one for one in relations if isinstance(one, Table) and one.id not in changed]
         named = _places(living)
         guards = {(storage_number(one), key.constraint_oid) for one in living for key in one.indexes if key.guarded}
-        guards |= named  # in another history, the oid of a constraint may be the number of an index
+        guards |= named  # if the primary's history has diverged, a constraint's oid may be an index's number
         found = []
         for table in each(self._replaced):
             if places := _places([table]) - named:
@@ -298,7 +300,7 @@ class _Translation:
 
 
 def _may_be_other(old: Descriptor, new: Descriptor) -> bool:
-    """Whether to drop and recreate a changed object, because another history may have reused its oid."""
+    """Whether to drop and recreate a changed object, because a diverged primary may have reused its oid."""
     if isinstance(old, Role):  # dropping a role terminates its sessions
         return old.name != new.name
     return not isinstance(old, Database | Schema)

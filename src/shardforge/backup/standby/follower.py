@@ -1,6 +1,7 @@
-"""The job that polls for the primary's backups, applies them, and carries out a promotion.
+"""The job that keeps a standby cluster up to date by applying the primary's backups, and carries out its promotion.
 
-It runs on the controller of a standby cluster. Each attempt does the following:
+The job is called the *follower*, and is unrelated to Raft followers. It runs on the standby's controller, the one
+process that runs cluster-wide jobs. Each attempt does the following:
 
 1. Read the standby's *record*, the row with its progress and the operator's requests.
 2. List the backups at the destination.
@@ -61,7 +62,7 @@ log = logging.getLogger("shardforge.standby")
 
 
 class Follower:
-    """The follower of one process. Its `job` runs only on the controller."""
+    """One process's instance of the job that applies backups. The job runs only on the controller."""
 
     def __init__(self, instance: Instance, open_archive: OpenFollowed) -> None:
         self._instance = instance
@@ -243,7 +244,8 @@ class Follower:
         is_complete = is_at_its_goal(offer.backups, record) and doubt is None and (record.promote_to_us or not obstacle)
         if is_complete or record.forfeits:
             later = [one for one in offer.backups if one.until > record.applied]
-            # A later release's definitions may be unreadable, but a corrupt backup is read as far as possible.
+            # Advance the sequences past the values in the backups that are not applied. Backups of a newer release are
+            # skipped, as their definitions may be unreadable, but a corrupt backup is read as far as possible.
             known = (one for one in later if one.folder in self._damaged or one.folder not in offer.refused)
             changes = [Changes(archive, one, record.applied, one.until) for one in known]
             positions = await further_positions(self._instance.catalog, changes, self._damaged)

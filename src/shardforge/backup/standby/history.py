@@ -1,12 +1,12 @@
-"""Proves that a backup continues the standby's history of commits. Without a proof, the standby compares all rows.
-PURE.
+"""Proves that a backup continues a standby cluster's history of commits. PURE.
+
+A standby applies only the changes in each of the primary's backups. That is wrong if the histories have diverged, for
+example because the primary's disks were reverted, or because another cluster has started to write to the backup
+destination (a *take-over*). So without a proof, the standby compares all its rows with the backup.
 
 The proof is based on the *witness* (`Record.witness`), the end timestamp of the last backup that the standby took rows
 from. A backup continues the history if its manifest refers to the witness, directly or through other manifests.
 Timestamps have microsecond resolution, so two histories never end a backup at the same timestamp.
-
-Histories diverge, for example, when the primary's disks are reverted, or in a *take-over*, when another cluster starts
-to write to the backup destination.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Doubt(Enum):
 
 
 def own_doubt(record: Record, cluster_id: str) -> Doubt | None:
-    """Return why the standby's rows may not match its record, if so. `cluster_id` is the standby's."""
+    """Return why the standby's rows may not match its recorded progress, or None. `cluster_id` is the standby's."""
     if record.resync:
         return Doubt.ASKED
     if record.verified_as:
@@ -84,7 +84,8 @@ def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
         return True
     if may_be_take_over:
         return False
-    # Release 0.5.0 records no overlaps, but refuses to back up after a copy of its cluster did.
+    # Release 0.5.0 records no overlaps. But it refuses to back up after a clone of its cluster has done so, so having
+    # the same lineage as the witness is proof enough.
     if backup.overlaps is None:
         return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
     return _descends_from(backup, witness, listed)

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 def guard_reads(instance: Instance, cluster_id: str) -> None:
-    """Set a new instance's cluster id and install the read checks.
+    """Store the cluster id in a newly started instance, and install the read checks.
 
-    Only `recover` changes the id, so one successful check is enough for the newest rows.
+    Only `recover` changes the id, so the check of the newest rows needs to succeed only once.
     """
     instance.cluster_id = cluster_id
     instance.check_snapshot, instance.guarded_us = _check_snapshot, instance.clock.wall_us()
@@ -42,7 +42,7 @@ async def _check_rows(instance: Instance, older: Transaction | None) -> None:
                 "this standby was recovered, and has not compared its rows with a backup yet",
                 hint="`shardforge cluster status` shows what it waits for.",
             )
-        if record is None:  # a promotion does not remove the older versions
+        if record is None:  # the standby may have been promoted, and still have versions from before the comparison
             timestamp, stored = await instance.store.coordinator.newest(PROMOTED_KEY)
             record = record_in(stored)
         if record is None or not record.compared:

@@ -1,10 +1,11 @@
-"""Defines the standby's record: the metadata row that holds the location of the primary's backups, and the progress.
+"""Defines a standby cluster's *record*: the metadata row with the location of the primary's backups, and the progress.
 
-Any process can read or create the record. The controller's `follower` advances it in *steps*, each of which applies one
-backup. A *comparison* is a step that checks all rows against the backup, instead of applying only its changes.
+Any process can read or create the record. The job that applies the primary's backups (`follower`) advances it in
+*steps*, each of which applies one backup. A *comparison* is a step that checks all rows against the backup, instead of
+applying only its changes. There are two metadata keys:
 
-    s standby record      exists while the cluster is a standby
-    s standby promoted    the *last record*: a copy kept from a promotion until the cluster is demoted or follows again
+    standby record      exists while the cluster is a standby
+    standby promoted    the *last record*: a copy kept from a promotion until the cluster is demoted or follows again
 
 Every change to either row locks the record first. The record advances in the transaction that applies a backup.
 """
@@ -133,9 +134,9 @@ class Record(msgspec.Struct, frozen=True):
 
 
 CALLED_OFF: Final = Record("")
-"""The last record of a demoted cluster that was promoted again, which only re-enabled its writes.
+"""The placeholder that is stored as the last record when `promote` undoes a demotion.
 
-Storing this placeholder makes that promotion idempotent.
+Such a promotion only re-enables writes. The placeholder makes it idempotent.
 """
 
 _decoder: Final = msgspec.msgpack.Decoder(Record)

@@ -1,7 +1,9 @@
-"""Advances a promoted standby's sequences past their positions in the backups that it does not apply.
+"""Advances a promoted standby's sequences past the values that the primary has already used.
 
-The primary may have handed out every value up to any of those positions. So every position that was ever written
-counts, even if the sequence was later dropped, altered or restarted.
+A standby cluster applies the primary's backups. If it is promoted to an earlier time, or with `--now`, some backups
+stay unapplied, but clients may have seen sequence values from them. So the promotion reads each sequence's *position*
+(its stored last value) from those backups. Every position that was ever written counts, even if the sequence was later
+dropped, altered or restarted.
 """
 
 from __future__ import annotations

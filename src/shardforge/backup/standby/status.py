@@ -1,8 +1,8 @@
 """Builds the `standby` key of the status document. PURE.
 
 A standby is a cluster that follows a primary cluster by applying its backups. The job that applies them (`follower`)
-runs on the standby's controller, the node that runs cluster-wide jobs. The status combines the job's durable progress
-(`Record`) with its in-memory state (`Activity`).
+runs on the standby's controller, the process that runs cluster-wide jobs. The status combines the job's durable
+progress (`Record`) with its in-memory state (`Activity`).
 
 The standby is reported as failing if the record has an error, if the job has made no progress for `STALL_SECONDS`, or
 if the standby may be serving data that the primary does not have (`Doubt.is_break`).

@@ -50,7 +50,10 @@ def limit_of(record: Record, now_us: int) -> int | None:
 
 
 def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = None) -> Step | None:
-    """Return the next step, or None if the standby cannot or must not advance. `doubt` concerns its own rows."""
+    """Return the next step, or None if the standby cannot or must not advance.
+
+    `doubt` is the reason, if any, why the standby's own rows may not match its recorded progress.
+    """
     if record.forfeits:
         return None
     limit_us, with_state = limit_of(record, now_us), offer.with_state()
@@ -88,9 +91,9 @@ def _first(states: Sequence[Step], record: Record, listed: Sequence[Backup]) -> 
 
 
 def _by_changes(allowed: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
-    """Choose the shortest backup that has all changes since the standby's position and continues its history."""
-    # Rows that were ingested for a later timestamp are not changes up to an earlier one, so only a comparison finds
-    # them.
+    """Choose the shortest backup that has all changes since `record.applied`, and continues the standby's history."""
+    # A step must not end before the timestamp of rows that are already ingested. The changes up to an earlier timestamp
+    # would not undo those rows, so only a comparison can find them.
     ahead = (step for step in allowed if step.at > record.applied and step.at >= record.landing)
     bridges = (step for step in ahead if tells_changes(step.backup, record.applied))
     proven = (step for step in bridges if continues(step.backup, record, listed))

@@ -1,4 +1,8 @@
-"""Prepares every process for a restore that reuses oids which this cluster may have allocated itself."""
+"""Prepares every process for a restore of a whole cluster, in which objects keep their original oids.
+
+This cluster may already have allocated the same oids. So each process discards the oids that it has reserved, and
+terminates the sessions of roles whose oids now denote other roles.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,12 @@
-"""Decides what happens to a cluster's existing objects when a backup's objects keep their oids. PURE.
+"""Decides what happens to a cluster's existing objects when a whole backup is restored into it. PURE.
 
-a role, database or schema with a name in the backup   is replaced
-one that every new cluster has                         is dropped, as the original dropped or renamed it
-any other role, database or schema                     is kept, with a new oid if the backup needs its oid
-any other object                                       was created during the restore, and must not change
+`restoring` restores the backup's objects under their original oids. The target cluster is empty, but it still has
+roles, databases and schemas (*containers*), whose names or oids may collide with the backup's:
+
+- A container whose name is also in the backup is replaced by the backup's.
+- Otherwise, a container that every new cluster has is dropped, because the original cluster dropped or renamed it.
+- Any other container is kept, and gets a new oid if the backup needs its oid.
+- Any other object was created during the restore. The restore fails if that object would have to change.
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
     assert plan.cluster is not None, "it is a plan of the same cluster"
     catalog = instance.catalog
     await release_oids(instance)
-    if is_empty(await _living(catalog)):  # the rows that this cluster's own records refer to are gone
+    if is_empty(await _living(catalog)):  # this cluster's own commit keys refer to rows that no longer exist
         await remove_records(transaction)
     await take_records(transaction, plan.cluster.commit_keys)
 

@@ -1,11 +1,13 @@
-"""Tracks the keys of a table's rows that commits have changed: those not yet indexed, and those indexed recently.
+"""Tracks which rows of a table have changed, for a vector index that is maintained asynchronously.
 
-The keys arrive as *hints*, which are (commit timestamp, row key) pairs collected by watches at the shard leaders. To
-*pull* is to fetch them. A key is *unread* until the vector index's task has read its row. A query calls `differing` to
-learn which rows it must read itself, because the index may not match its snapshot there.
+The index (`index`) is updated by a background task after commits, so it can be behind a query's snapshot, or ahead of
+it. This module therefore keeps the keys of the changed rows that are not yet indexed (*unread*), and of those that were
+indexed recently. A query calls `differing` to get the keys whose rows may differ between the index and its snapshot,
+and reads those rows itself.
 
-Unlike a change feed, this keeps no row versions and waits for no commit, because it need not report values or their
-order.
+The keys arrive as *hints*, which are (commit timestamp, row key) pairs that the shard leaders collect for a *watch* on
+the table. To *pull* is to fetch them. Unlike a change feed, this keeps no row versions and waits for no commit, because
+it need not report values or their order.
 """
 
 from __future__ import annotations

@@ -50,7 +50,10 @@ class Entries:
         self.digests = array("Q")
         self.slots: KeyTable[int] = KeyTable()
         self.odd: KeyTable[None] = KeyTable()
-        """Rows whose vectors have other dimensions than the graph, or are too long. Every search returns them."""
+        """Rows whose vectors the graph cannot hold, due to their dimensions or magnitude.
+
+        Every search proposes them.
+        """
         self.saved = 0
         """The number of slots at the last attempt to write the index's file."""
         self.outdated: list[bytes] = Pile()
@@ -146,9 +149,9 @@ class Entries:
         return self.graph is None or self.graph.is_quick(self._with_dead(count), breadth)
 
     def nearest(self, around: bytes | str, count: int, breadth: int) -> tuple[list[bytes], float] | None:
-        """Return the keys of the `count` nearest vectors, and a distance below which there are no others.
+        """Return the keys of about `count` nearest vectors, and a distance below which there are no others.
 
-        Returns None if the graph cannot compare its vectors with this one.
+        Returns None if the graph cannot compare its vectors with the query vector `around`.
         """
         graph = self.graph
         if graph is None or len(around) != self.metric.kind.width * graph.dimensions:

@@ -1,8 +1,11 @@
-"""Stores vectors in slots numbered from 0. The older ones are linked in a Faiss HNSW graph, and the rest form a tail.
+"""Stores the vectors of one vector index, and finds those nearest to a query vector.
 
-Linking a vector takes a hundred times as long as reading it. A new vector is therefore appended to the tail, which
-searches scan exhaustively, and is linked later. Faiss releases the GIL in every slow call. The caller must ensure that
-a graph is not modified while it is searched or saved.
+Vectors have *slots*, numbered from 0. The older vectors are *linked*, which means inserted into a Faiss HNSW graph, and
+the rest form the *tail*. Linking a vector takes a hundred times as long as reading it. A new vector is therefore
+appended to the tail, which searches scan exhaustively, and is linked later.
+
+Faiss releases the GIL in every slow call. The caller must ensure that a graph is not modified while it is searched or
+saved.
 """
 
 from __future__ import annotations
@@ -17,13 +20,16 @@ import numpy as np
 from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, JACCARD, L1, L2, Metric
 
 SMALL_NUMBERS: Final = 2_000_000
-"""This many components can be compared in under a millisecond. An index that is no larger links no vectors."""
+"""The number of vector components that can be compared in under a millisecond.
+
+An index with no more components than this is searched exhaustively, and builds no graph.
+"""
 TAIL_ROWS: Final = 256
 """This many of the newest vectors stay in the tail, where a search cannot miss them."""
 BLOCK_NUMBERS: Final = 2_000_000
 """The number of vector components in each of the blocks that hold the tail."""
 _LINKED_NUMBERS: Final = 12_000
-"""The components linked in one step with the default options, which blocks searches for about 10 ms."""
+"""The number of vector components linked in one step at the default options. A step blocks searches for about 10 ms."""
 COMPARED: Final = 30
 """A graph search costs about this many comparisons per unit of its breadth."""
 _KINDS: Final = {

@@ -58,7 +58,10 @@ READS_A_LINK: Final = 8
 GATHER_SECONDS: Final = 0.02
 """Commits within this interval are read as one batch."""
 BOOKMARK_SECONDS = 30.0
-"""The interval at which the bookmark is renewed, even if only other tables change. Shards reject an old one."""
+"""The interval at which the bookmark is renewed, even if only other tables change.
+
+Shards reject a bookmark that is too old.
+"""
 BACKOFF: Final = Backoff(1.0, 300.0)
 """The initial and maximum backoff after a failure."""
 DIFFERING_MIN: Final = 1000
@@ -274,7 +277,8 @@ class VectorIndex:
         catalog = self._around.catalog
         transaction = self._coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         try:
-            # A row must not be indexed before its commit is recorded, because older snapshots must learn of it.
+            # Fetch the changed keys first. Otherwise a new row version could be indexed before its key is recorded as
+            # changed, and a query with an older snapshot would not know that it must read that row itself.
             await self._changes.pull(await transaction.read_timestamp())
             await catalog.catch_up()  # the snapshot can contain rows of a definition not yet installed
             snapshots = (catalog.current(database.name) for database in catalog.databases())
@@ -318,7 +322,7 @@ class VectorIndex:
             try:
                 async with self._reading() as (transaction, reader):
                     await self._enter_all(renewed, transaction, reader)
-                self._entries = renewed  # rows that changed meanwhile are still marked unread
+                self._entries = renewed  # rows that changed meanwhile are still queued to be indexed
             finally:
                 self._renewed = None
         await self._free(worn)
