@@ -64,7 +64,10 @@ class AccessAudit:
         details: Mapping[str, object],
         work: Callable[[], Awaitable[bytes]],
     ) -> bytes:
-        """Run an operator command, and log its start and its end. Raises 53000."""
+        """Run an operator command, and log its start and its end.
+
+        Raises 53000 if auditing is required and the audit log cannot be written.
+        """
 
         def write(**outcome: str) -> None:
             self._write("OPERATION", command[:NAME_MAX], origin, user, {"details": details, **outcome})
@@ -116,7 +119,10 @@ class AccessAudit:
         return next((instance.catalog.of_roles() for instance in self._instances()), None)
 
     def _under(self, own: Mapping[str, str]) -> dict[str, str]:
-        """Return the ALTER SYSTEM parameters, overridden by those of a role or database."""
+        """Return the pgaudit parameters: the defaults, overridden by ALTER SYSTEM and then by `own`.
+
+        `own` holds the settings of a role or database.
+        """
         values = dict(DEFAULTS)
         for stored in (self._live.altered, own):
             values |= usable({name: value for name, value in stored.items() if name in DEFAULTS})

@@ -126,7 +126,7 @@ class Logins:
         self._failures = FailedLogins()
         self._key = secrets.token_bytes(32)
         self._right: dict[Verifier, bytes] = {}
-        """A digest of the correct password, keyed by verifier."""
+        """Maps a role's SCRAM verifier to a keyed digest of the password that matched it."""
         self._proven: dict[tuple[str, int, str], bool] = {}
         """The host, port and role of each connection whose last password was correct."""
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
@@ -136,7 +136,7 @@ class Logins:
 
         Raises NetworkError 28000 if the rules refuse it outright, and ConsensusError 57P03 if the rules cannot be read.
         """
-        if instance.is_stale:  # this node may not have been a member since the last ALTER SYSTEM
+        if instance.is_stale:  # this node may have missed an ALTER SYSTEM, which can change the rules
             await read_settings(instance)
         if lacks_rules(instance):
             raise ConsensusError(
@@ -181,9 +181,9 @@ class Logins:
         return (*found, self._secret_verifiers[own])
 
     async def check_secret(self, attempt: Attempt, password: str, ticket: Ticket) -> None:
-        """Raise NetworkError 28P01 unless this is the node's secret.
+        """Raise NetworkError 28P01 unless `password` is the node's secret.
 
-        It is unguessable, so a match is never throttled.
+        The secret cannot be guessed, so only wrong passwords are throttled.
         """
         if not self.is_secret(password):
             await self.judged(attempt, partial(_require, False, attempt.user), ticket)

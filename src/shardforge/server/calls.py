@@ -1,7 +1,8 @@
-"""Tracks *calls*: requests that each appear to have their own session, and that commit their own work.
+"""Lets a request without a PostgreSQL connection be cancelled or terminated like any other session.
 
-gRPC requests and the web console's queries are calls. They have no PostgreSQL connection, so a `Call` registers as the
-session's client instead, through which the statement can be cancelled or the session terminated.
+A *call* is a gRPC request or a query of the web console. Each call appears to have its own session, and commits its own
+work. Cancellation and termination reach a session through its registered client, which is normally the connection. A
+`Call` registers as that client instead, and reacts by cancelling the request's asyncio task.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ from shardforge.sql.session.session import Session
 
 
 class Call:
-    """Registers the current task as the client of `session`, until `end`. It can be interrupted until `settle`."""
+    """Registers the current task as the client of `session` until `end` is called.
+
+    The task can be interrupted until `settle` is called.
+    """
 
     def __init__(self, sessions: Sessions, session: Session) -> None:
         task = asyncio.current_task()

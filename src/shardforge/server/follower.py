@@ -1,11 +1,13 @@
 """Decides at login whether a session gets *follower reads*: slightly stale, read-only access to this node's replicas.
 
-Such a session reads at a closed timestamp, up to which no more commits can appear. It asks for this with the
-consistency level `bounded` or `eventual`.
+Such a session reads at a closed timestamp, below which no more commits can appear, so it need not contact the shard
+leaders. The consistency levels `bounded` and `eventual` select this mode. Any write then fails with 25006.
 
-A session that writes must never be refused (25006) because of a default. So a session that itself requests one of these
-levels gets follower reads unless it declares that it writes. If the level is only the default of the role or the
-cluster, the session or its role must also set `default_transaction_read_only`.
+A default must never make a session's writes fail. So the decision depends on where the level was set:
+
+- In the session's own start-up settings: follower reads, unless they also set `default_transaction_read_only = off`.
+- As the default of the role or the cluster: follower reads only if the session or its role also sets
+  `default_transaction_read_only = on`.
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ READ_ONLY = "default_transaction_read_only"
 
 
 def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -> str:
-    """Return the consistency level at which a follower may serve a session, or "strong" if none may.
+    """Return the consistency level for a session's follower reads, or "strong" if it must not use them.
 
-    `given` are the session's start-up settings, `role` are those of its role, and `cluster` is
+    `given` holds the session's start-up settings, `role` holds the defaults of its role, and `cluster` is the value of
     replication.consistency_level.
     """
     own = {name.lower(): value for name, value in given.items()}
@@ -39,7 +41,7 @@ def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -
         reads_only = (writes or _kept(role, READ_ONLY)) == "on"
         return (_kept(role, LEVEL) or cluster) if reads_only else "strong"
     except QueryError:
-        return "strong"  # the login reports the error
+        return "strong"  # a setting is invalid, which the login itself will report
 
 
 def _kept(settings: Mapping[str, str], name: str) -> str | None:
@@ -64,7 +66,7 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
     role = instance.catalog.role_named(user)
     found = instance.catalog.database_named(database)
     if role is None or found is None:
-        return None  # it may have been created since
+        return None  # the role or database may be newer than the timestamp of follower reads
     if level_for(given, session_defaults(found, role), cluster) != level:
         return None
     return instance

@@ -27,7 +27,7 @@ Encoder = Callable[[Any], bytes]
 _INTEGERS = {20, 21, 23, 26}
 _TEXTS = {25, 1043, 19, 705, 1042, 114}
 _DIGITS = {21: 4, 23: 9, 20: 18}
-"""The number of decimal digits that always fits into the type."""
+"""Maps the OID of an integer type to the number of decimal digits that always fit into it."""
 _SIZES = {21: 2, 23: 4, 20: 8}
 _MINUS: Final = 45
 _ZERO: Final = 48
@@ -39,7 +39,7 @@ REMEMBERED_MAX = 200
 """The maximum number of entries in each of a session's caches of parameter decoders and row encoders."""
 
 
-def _bool_text(value: bool) -> bytes:  # a value of the type
+def _bool_text(value: bool) -> bytes:  # the argument is a SQL boolean, not a flag
     return b"t" if value else b"f"
 
 

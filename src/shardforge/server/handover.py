@@ -1,10 +1,11 @@
 """Distributes the clients of a machine's single address among its processes.
 
 The first process accepts every connection. It passes each client's open socket to the process with the fewest clients,
-over a *link*: a Unix socket pair created by the machine's parent process. No client data has been read at that point,
-so TLS, authentication and everything else work as if the client had connected to that process.
+over a *link*: a Unix socket pair created by the machine's parent process. The other processes report their client
+counts back over the same links. No client data has been read when a socket is passed, so TLS, authentication and
+everything else work as if the client had connected to the receiving process.
 
-A first process that is *spared*, which means reserved for other work, takes a client only if no other process can.
+If the first process is reserved for other work (*spared*), it keeps a client only if no other process can take it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dataclasses import dataclass
 from struct import Struct
 
 REPORT = Struct("!II")
-"""The format of a report to the first process: the clients received over this link so far, and the current count."""
+"""A report to the first process: the total of clients received over the link, and the number connected now."""
 NO_ROOM = 2**32 - 1
 """The client count that a process reports if it would refuse clients.
 
@@ -45,18 +46,18 @@ class Share:
     handed: int = 0
     taken: int = 0
     present: int = 0
-    """`handed` counts the clients sent to it. It last reported `taken` as received, and `present` as connected."""
+    """`handed` counts the clients sent to the process. `taken` (received) and `present` (connected) are as reported."""
     progress_at: float = 0.0
     """The time when the process last took a client, or had none waiting."""
     has_reported: bool = False
 
     @property
     def clients(self) -> int:
-        """The number of its clients, including those in transit."""
+        """The number of the process's clients, including those in transit."""
         return self.present + self.handed - self.taken
 
     def hangs(self, now: float) -> bool:
-        """Whether clients have been waiting for it for longer than `PATIENCE_SECONDS`."""
+        """Whether the process has left clients waiting in its link for longer than `PATIENCE_SECONDS`."""
         return self.handed > self.taken and now - self.progress_at > PATIENCE_SECONDS
 
     def hand(self, now: float) -> None:
@@ -120,13 +121,13 @@ class Links:
         """
         now = asyncio.get_running_loop().time()
         for link in [link for link, share in self._shares.items() if share.hangs(now)]:
-            self._read(link)  # during a burst, this process may be the one that lags
+            self._read(link)  # its report may just be unread, if this process is busy with a burst of clients
         own = max(self._clients(), NO_ROOM - 1 if self._is_spared() else 0)
         willing = [link for link, share in self._shares.items() if share.clients <= own and not share.hangs(now)]
         for link in sorted(willing, key=lambda one: self._shares[one].clients):
             try:
                 socket.send_fds(link, [b"c"], [client.fileno()])
-            except OSError as error:  # it has stopped reading, or has just exited
+            except OSError as error:  # the other process has stopped reading, or has just exited
                 log.warning("a client could not be handed to another process: %s", error.strerror or error)
             else:
                 self._shares[link].hand(now)

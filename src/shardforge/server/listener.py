@@ -34,7 +34,10 @@ from shardforge.server.lobby import GRPC_BYTES, PLAIN_BYTES, TICK_SECONDS, TLS_B
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
-"""The number of file descriptors that clients cannot use, because the shards need them. At most a quarter of all."""
+"""The number of file descriptors reserved for the shards, which clients cannot use.
+
+Capped at a quarter of the limit.
+"""
 REFUSAL = b"Esorry, too many clients already\n\0"
 """PostgreSQL's refusal for a client whose protocol version is not known yet."""
 EXHAUSTED_SECONDS = 1.0
@@ -42,9 +45,9 @@ EXHAUSTED_SECONDS = 1.0
 HELD_SECONDS = 5.0
 """The longest time that a client waits for the other processes of a starting machine."""
 CROWD_MIN = 4
-"""The minimum number of unauthenticated connections at which some are evicted to free descriptors.
+"""When descriptors run short, unauthenticated connections are evicted only if there are at least this many.
 
-With fewer, a shortage of descriptors is due to logged-in clients.
+With fewer, the shortage is due to logged-in clients.
 """
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
@@ -125,7 +128,10 @@ class _ByAlpn(asyncio.Protocol):
 
 
 class _Arrival(asyncio.Protocol):
-    """Removes a client from `Listener.arriving` just as its real protocol starts, so that it is always counted once."""
+    """Removes a client from `Listener.arriving` at the instant that its real protocol starts.
+
+    The process's client count therefore neither misses the client nor counts it twice.
+    """
 
     def __init__(self, protocol: Callable[[], asyncio.Protocol], arrived: Callable[[], None]) -> None:
         self._protocol = protocol
@@ -139,7 +145,10 @@ class _Arrival(asyncio.Protocol):
 
 
 class _Socket(unpatched.Socket):
-    """A socket that releases its ticket when closed. A protocol would not be notified of a failed TLS handshake."""
+    """A socket that releases its lobby ticket when it is closed.
+
+    The protocol cannot be relied on to do that, because it is not notified of a failed TLS handshake.
+    """
 
     def __init__(self, sock: socket.socket, lobby: Lobby, evict: Callable[[_Socket], None]) -> None:
         super().__init__(sock.family, sock.type, sock.proto, sock.detach())
@@ -162,7 +171,10 @@ class _Socket(unpatched.Socket):
 
 
 def clients_end(files_max: int = 0) -> int:
-    """Return the lowest descriptor number that clients may not use. A new descriptor is always the lowest free one."""
+    """Return the lowest descriptor number that clients may not use.
+
+    A new descriptor is always the lowest free one, so its number shows how many are already in use.
+    """
     files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return files_max - min(RESERVED_MAX, files_max // 4)
 

@@ -1,6 +1,7 @@
-"""Admission control for unauthenticated connections, with one memory budget (the *lobby*) for all ports.
+"""Admission control that limits the memory of connections that have not logged in, on all ports together.
 
-The listener takes a `Ticket` for each connection that it accepts. The ticket passes through three states:
+These connections form the *lobby*, and share one memory budget, so that a flood of them cannot exhaust the process's
+memory. The listener takes a `Ticket` for each connection that it accepts. The ticket passes through three states:
 
 1. *Silent*: the client has sent nothing yet.
 2. *Queued*: its first bytes have arrived, but nothing is read until the budget has room for its buffers.
@@ -11,8 +12,8 @@ a small reserve.
 
 A full budget never locks out new connections. While any are queued, a periodic tick evicts the served connections that
 have gone longest without progress. The longer the queue has waited, the shorter the timeout (*patience*) for each step
-of a login, down to `PATIENCE_SECONDS_MIN`. A client that is waiting for the node gets a few *reprieves*, each of which
-restarts its timeout instead of evicting it.
+of a login, down to `PATIENCE_SECONDS_MIN`. If the delay is the node's own, as during a password check, the timeout is
+restarted instead (a *reprieve*), up to `STEPS_MAX` times.
 """
 
 from __future__ import annotations
@@ -274,12 +275,15 @@ class Lobby:
             self._tick = asyncio.get_running_loop().call_later(TICK_SECONDS, self._make_room)
 
     def _next(self) -> Ticket | None:
-        """Return the next ticket in turn if it fits. Another may overtake it only within its protocol's reserve."""
+        """Return the ticket whose turn it is, if the budget has room for it.
+
+        Otherwise return a later ticket that fits into its own protocol's reserve, or None.
+        """
         if not self._lines:
             return None
         _, host = next(iter(self._lines))
-        # Of this address's queues, pick the one whose next ticket is oldest. Queue age would always favour peers, whose
-        # oldest tickets may never be served (see `_first_of`).
+        # Among this address's queues, pick the one whose next ticket is oldest. Comparing each queue's oldest ticket
+        # would always favour other nodes, whose queues are served newest first (see `_first_of`).
         ticket = min(map(self._first_of, self._lines_of(host)), key=lambda one: one.since)
         if self._fits(ticket.kind, ticket.base, self._admission_end):
             return ticket

@@ -1,7 +1,9 @@
 """Logs long lock waits (`log_lock_waits`) and the statements in a deadlock.
 
-The session's own process writes both, because it has the session's settings and the log that its user reads. Source:
-PostgreSQL 15, ProcSleep in src/backend/storage/lmgr/proc.c, and DeadLockReport.
+The lock itself may be in another process. Both entries are still written by the process of the waiting session, which
+has the session's settings and the log that its user reads. That process detects waits by polling its sessions.
+
+Source: PostgreSQL 15, ProcSleep in src/backend/storage/lmgr/proc.c, and DeadLockReport.
 """
 
 from __future__ import annotations
@@ -76,7 +78,10 @@ class LockWaitLog:
             _ = instance.tasks.spawn(self._examine(instance, session, wait))
 
     async def _examine(self, instance: Instance, session: Process, wait: _Wait) -> None:
-        """Log a wait if another session blocks it. A lock request can also be slow because its shard has no leader."""
+        """Log a wait only if another session blocks it.
+
+        A lock request can also be slow because its shard has no leader, and that is not a lock wait.
+        """
         blockers = await Backends(instance).blocking(session.process_id)
         if self._waits.get(session) is not wait:
             return

@@ -24,9 +24,9 @@ from shardforge.server.formats import LARGE_BYTES
 COPIES: Final = 4
 """A message is held in four forms: as received, as fields, as decoded values, and as the row that stores them."""
 LONE_COPIES: Final = 3
-"""The maximum number of those copies that exist at once, which is enough for a message that arrives alone.
+"""The peak number of those copies for a single message, which is all that a message needs if no other is in memory.
 
-The last copy is freed late, and so overlaps with the next message.
+A series of messages needs one more, because the last copy is freed only after the next message has begun.
 """
 TEXT_COPIES: Final = 7
 """The number of copies for SQL text. The parser makes more, in one step that the memory check cannot interrupt."""
@@ -36,9 +36,11 @@ TRIM_POLLS: Final = 10
 PROGRESS_SECONDS: Final = 1.0
 PROGRESS_BYTES: Final = 32 << 10
 PROGRESS_PART: Final = 200
-"""In each interval, a message must advance by `PROGRESS_BYTES`, and by its length divided by this number."""
+"""An interval is slow if a message advances by less than `PROGRESS_BYTES`, or than its length divided by this
+number.
+"""
 SLOW_INTERVALS_MAX: Final = 3
-"""A message has stalled after this many consecutive slow intervals. A single one may be due to the event loop."""
+"""A message has stalled after this many consecutive slow intervals. A busy event loop can cause a single one."""
 
 
 class Reservation:
@@ -80,8 +82,8 @@ class Reservation:
             if needed > budget.room_for_messages:
                 raise self._refusal(length)
             return needed <= budget.free
-        # The budget assumes that the caches are full. One message at a time may use the memory that is measured as
-        # free.
+        # The budget's free space is pessimistic, because it assumes that the caches are full. So while other messages
+        # hold little memory, this message may use the memory that is measured as free.
         alone = length * (LONE_COPIES if copies == COPIES else copies)
         if alone > budget.limit - budget.users["program"]():
             raise self._refusal(length)

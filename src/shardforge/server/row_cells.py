@@ -1,9 +1,12 @@
-"""Finds the values of a result's columns in its rows, and writes each as a *cell*, in its wire format. PURE.
+"""Writes the values of result rows in their wire format, for both client protocols. PURE.
 
-A row is a tuple of *slots*. In a *packed* row (`storage.rows.packing`), a slot may hold the stored bytes of a whole
-table row, so that several columns are fields of one slot. Those are written without being decoded if possible.
+A *cell* is one value in wire format. Each protocol adds its own framing around the cells.
 
-This module is written for mypyc. Each protocol adds its own framing around the cells.
+A result row is a tuple, whose elements are *slots*. Normally each slot holds one column's value. In a *packed* row
+(`storage.rows.packing`), a slot may instead hold the stored bytes of a whole table row, and so supply several columns.
+If possible, those columns are written straight from the stored bytes, without creating Python values.
+
+This module is written for mypyc.
 """
 
 from __future__ import annotations
@@ -40,9 +43,9 @@ class Column:
         """Reads field number `place` from the stored row in the slot. None if the slot holds the value itself."""
         self.place: i64 = place
         self.stored_type: i64 = -1
-        """Fields of this type are written directly from their stored bytes.
+        """The type OID for which the field is written directly from its stored bytes, or -1 if there is none.
 
-        A row that was stored before an ALTER TABLE may have another type, or no such field.
+        It is checked for each row, because a row stored before an ALTER TABLE may have another type, or lack the field.
         """
         if reader is not None and cell.reads(reader.newest[place].oid):
             self.stored_type = reader.newest[place].oid
@@ -78,9 +81,10 @@ class Columns:
 
 
 def write_cell(out: BytesWriter, row: Row, column: Column) -> object:
-    """Append a cell and return WRITTEN, or append nothing and return the value for the column's encoder.
+    """Append a column's value to `out` and return WRITTEN, if the fast path supports the value.
 
-    That value is None for NULL. A stored value larger than `LARGE_BYTES` is not decoded, and LARGE is returned instead.
+    Otherwise append nothing and return the value (None for NULL), which the caller passes to the column's encoder. For
+    a stored value larger than `LARGE_BYTES`, return LARGE without decoding it.
     """
     value: object = row[column.slot]
     if value is None:

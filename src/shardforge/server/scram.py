@@ -32,9 +32,12 @@ def _hmac(key: bytes, message: str) -> bytes:
 
 
 class ScramExchange:
-    """The server side of one exchange. For an unknown role, or one without a password, it fails only at the end.
+    """The server side of one exchange.
 
-    The `verifiers` share a salt. If there are none, every password is wrong, and the client is shown `unknown` instead.
+    `verifiers` are those of the passwords that the role accepts, and share a salt. An unknown role, or a role without a
+    password, has none. The exchange then uses the salt of the mock verifier `unknown` and fails only at the end, so
+    that the client cannot distinguish this from a wrong password.
+
     `binding` is the channel binding data. If it is empty, only the mechanism without channel binding is offered.
     """
 

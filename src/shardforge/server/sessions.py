@@ -52,7 +52,7 @@ from shardforge.txn.store import Store
 SERVING_SECONDS = 10.0
 """How long a connecting client waits for this node to start serving."""
 STATUS_SECONDS = 0.5
-"""How long a status request waits for this node to serve. It is then checked against the last known roles."""
+"""How long a status request waits for this node to serve, before it is authorized with the last known roles."""
 LEASE_TICK_SECONDS = 0.1
 """The interval at which a waiting client checks whether an expired lease has been renewed."""
 SHOWN_CHARACTERS = 200
@@ -208,11 +208,10 @@ class Sessions:
         return [one for one in (self.instance, *stale) if one is not None]
 
     async def serving(self, seconds: float | None = None) -> Instance:
-        """Return the instance for a new session, waiting a while if this node is not serving. Raises ConsensusError
-        57P03.
+        """Return the instance for a new session, waiting up to `seconds` if this node is not serving.
 
-        While its membership lease has expired, a node admits clients only to stale reads, because other nodes may have
-        changed roles and passwords.
+        Raises ConsensusError 57P03. While its membership lease has expired, a node admits clients only to stale reads,
+        because other nodes may have changed roles and passwords.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (seconds or self.serving_seconds)
@@ -246,7 +245,8 @@ class Sessions:
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
         known = self._last_known()
-        if known is not None and not known.is_stale and lacks_rules(known):  # a stale instance rereads them at login
+        # A stale instance rereads the rules at login.
+        if known is not None and not known.is_stale and lacks_rules(known):
             return False
         return self.logins.trusts(
             self.config.security, origin, None if known is None else known.catalog.role_named(SUPERUSER)
@@ -275,7 +275,8 @@ class Sessions:
     ) -> Session:
         """Like `begin`, but waits for any DROP or RENAME of the database, and enforces the cluster-wide limits.
 
-        At a connection limit, the idle connections of Python clients are closed to make room.
+        If a connection limit is reached, the idle pooled connections of Python clients (`Session.is_spare`) are closed
+        to make room, and the login is retried once.
         """
         try:
             return await self._log_in(instance, role, attempt, given, secret, idle)
@@ -322,11 +323,11 @@ class Sessions:
         secret: bytes = b"",
         idle: Session | None = None,
     ) -> Session:
-        """Start a session for an authenticated user. `given` are the settings that the client requests.
+        """Start a session for an authenticated user. `given` holds the settings that the client requests.
 
-        `idle` is a suspended session of this instance that started with the same `given`. It goes through the same
-        checks as a new session, and is resumed unless its role, its database or the configuration has changed. Raises
-        DatabaseError if the session is refused.
+        `idle` is a suspended session to reuse, which started on this instance with the same `given`. The login checks
+        still apply. `idle` is then resumed, unless its role, its database or the configuration has changed, in which
+        case a new session is created. Raises DatabaseError if the session is refused.
         """
         origin, user, database = attempt
         if not any(instance is one for one in self.instances):
@@ -499,7 +500,10 @@ class Sessions:
 
 
 async def _until_open(catalog: CatalogStore, name: str) -> None:
-    """Wait until no DROP or RENAME of the database is in progress. One that starts later will see the session."""
+    """Wait until no DROP or RENAME of the database is in progress.
+
+    A DROP or RENAME that starts later will see the new session.
+    """
     if catalog.has_pending_ddl():
         await catalog.catch_up()
     owner, locked = LockOwner(), 0

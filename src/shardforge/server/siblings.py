@@ -60,7 +60,10 @@ class Siblings:
         return {node: port for node, port in pairs if port}
 
     def ended(self) -> int:
-        """Clear the counters of this process, which has exited, and return its incarnation, or 0."""
+        """Clear the counters of the process that this view belongs to, and return its incarnation, or 0.
+
+        The parent calls this after that process has exited.
+        """
         incarnation = self._own[_INCARNATION]
         self._own[_SESSIONS] = self._own[_INCARNATION] = 0
         return incarnation

@@ -51,8 +51,8 @@ class StatementLog:
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
         session.note_answer(prepared)
-        # The response has been sent. So slow work below uses `run_to_end`, because aborting the fast path would make
-        # the general path respond again.
+        # The response has already been sent, so slow work below must use `run_to_end`. If that work aborted the fast
+        # path, the general path would send a second response.
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = run_to_end(self._tally, session, prepared)
@@ -77,7 +77,7 @@ class StatementLog:
         way = execution_paths.ORDINARY if counted.executable is None else counted.executable.way
         tally.by_key = way in (execution_paths.READ_BY_KEY, execution_paths.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
-        if counted is prepared or planned.miss or tally.example is None:  # each run of an EXECUTE gets here
+        if counted is prepared or planned.miss or tally.example is None:  # an EXECUTE reaches this on every run
             example = example_of(session, counted)
             if example is not None:
                 self.telemetry.statements.keep_example(tally, example)
@@ -92,7 +92,7 @@ class StatementLog:
         """Count a failed statement, and log its error."""
         self.telemetry.statement_failed(kind, error.sqlstate, is_standard=error.sqlstate in _STANDARD_STATES)
         session.count_failure(error)
-        session.take_keys_read()  # else they would be attributed to the next statement
+        session.take_keys_read()  # reset the count, or the next statement would be charged for these keys
         if session.state == "active":
             session.worked(max(self._clock.wall_us() - session.state_us, 0))
         if self.tracing is not None and self.tracing.samples(session.query, traceparent):

@@ -21,7 +21,11 @@ _TOKEN: Final = re.compile(r'("(?:[^"]|"")*+")|([\w$]++|[^\s;])')
 
 
 def counted_as(text: str, *, planned: bool) -> tuple[int, str]:
-    """Return the id and the text. In a `planned` statement, constants become $1, $2, as in PostgreSQL."""
+    """Return the query id and the text to show.
+
+    If the statement has a plan (`planned`), its constants become $1, $2 and so on, as in PostgreSQL. Otherwise they
+    become question marks.
+    """
     return _counted_as(text[:SHOWN_MAX], planned and len(text) <= SHOWN_MAX, len(text) > SHOWN_MAX)
 
 

@@ -45,7 +45,10 @@ class Certificates(NamedTuple):
     expiries: Mapping[str, datetime] = {}
     """The expiry time of each certificate file, keyed by the setting that names the file."""
     web: ssl.SSLContext | None = None
-    """The context for browsers, which would prompt their users for a certificate if one were optional."""
+    """The context for browsers.
+
+    It requests no client certificate, because browsers would prompt their users for one.
+    """
 
     def problem(self, now_us: int, host: str | None = None) -> str:
         """Return the reason why others will reject this node when they dial it at `host`, or an empty string."""
@@ -69,7 +72,8 @@ def read_certificates(security: SecurityConfig) -> Certificates:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(list(ALPN))
     expiries = {
-        # A file contains several CAs during a rotation.
+        # A node's chain expires with its earliest certificate. A CA file holds several CAs during a rotation, so it
+        # expires with the latest.
         key: (min if key == "tls_certificate" else max)(Certificate.load(one).not_valid_after for one in chain)
         for key, chain in chains.items()
     }
@@ -117,9 +121,9 @@ def _chain(key: str, file: str) -> list[bytes]:
 
 
 def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
-    """Return why a TLS handshake with ourselves, run in memory, fails, or "" if it succeeds.
+    """Run a TLS handshake between this node's own two contexts, in memory. Returns why it failed, or "" on success.
 
-    A real peer would only close the connection, without giving a reason.
+    This gives a precise diagnosis. A real peer would only close the connection, without giving a reason.
     """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     accepting, dialling = contexts

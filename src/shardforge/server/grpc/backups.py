@@ -149,7 +149,8 @@ async def _release(cluster: LocalCluster, data: bytes) -> bytes:
 
 async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.ReadHistoryRequest, data)
-    if not request.takes_compressed:  # the caller would store compressed pages as plain ones, and corrupt its backup
+    # An old command would store compressed pages as if uncompressed, corrupting its backup.
+    if not request.takes_compressed:
         raise QueryError("this backup command is too old for the node", "08P01", hint="Use the node's release.")
     wanted = Wanted(Timestamp(request.after), Timestamp(request.since), Timestamp(request.until))
     page = parts.page(wanted, request.cursor) if request.offset else None
@@ -185,8 +186,8 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
             position=landing.position,
             notices=landing.notices,
             losses=landing.losses,
-            takes_blocks=True,  # COMPAT 0.6: its commands would otherwise send lists of rows
-            knows_cluster_rows=True,  # COMPAT 0.6: its commands would otherwise warn about new oids
+            takes_blocks=True,  # COMPAT 0.6: without this flag, a 0.6 command sends lists of rows
+            knows_cluster_rows=True,  # COMPAT 0.6: without this flag, a 0.6 command warns about new oids
         )
     )
 

@@ -102,7 +102,7 @@ class Connection(End):
         self.ticket = ticket
         self.signer = Signer(gateway.sessions.clock)
         self.proven_user: str | None = None
-        """The role of the connection's last SCRAM proof, if it was correct."""
+        """The role that the connection's last SCRAM exchange authenticated, or None if that exchange failed."""
         self._gateway = gateway
         self._tls = tls
         self._frames = Frames()
@@ -141,7 +141,7 @@ class Connection(End):
     def begin(self, stream: int) -> str:
         """Register a new call, and return its tag. Raises NetworkError."""
         unhandled = self._gateway.unhandled
-        if len(self._streams) >= 2 * STREAMS_MAX:  # grpcio has refused some itself, so no handler will remove them
+        if len(self._streams) >= 2 * STREAMS_MAX:  # calls that grpcio refused have no handler to remove them
             for one in [one for one in self._streams.values() if one in unhandled][:-STREAMS_MAX]:
                 self._abandon(one)
         made = self._streams[stream] = Stream(self, stream)

@@ -206,8 +206,8 @@ async def _close(call: Call) -> None:
     closing = spawn(call.session.close())
     closing.add_done_callback(lambda _: call.end())
     if call.reason is not None:
-        # A statement that interrupts itself may finish before the cancellation is delivered. gRPC would then not
-        # respond.
+        # A statement that interrupts itself may finish before the task's cancellation is delivered. Consume the
+        # cancellation here, or gRPC would send no response.
         with suppress(asyncio.CancelledError):
             await yield_now()
     await shielded(closing)
@@ -242,7 +242,10 @@ async def _transaction(
 
 
 class _Stream:
-    """A sink that holds each piece back until the next arrives, so that the last one is sent after the commit."""
+    """Streams a result's rows to the client in batches.
+
+    Each batch is held back until the next arrives, so that the last batch is sent only after the commit.
+    """
 
     def __init__(self, send: Send) -> None:
         self.notices: Callable[[], list[pb.Notice]] = list

@@ -1,8 +1,9 @@
 """Manages the private folder that holds the Unix socket of the in-process grpcio server.
 
-grpcio cannot adopt an accepted connection, so `gateway` forwards connections to an address that grpcio listens on.
-Other users of the machine could reach a loopback port or an abstract socket directly, bypass the memory limit for
-unauthenticated connections, and fill the process's memory. They cannot enter this folder.
+grpcio cannot adopt an accepted connection, so `gateway` forwards connections to an address that grpcio listens on. If
+that address were a loopback port or an abstract socket, other users of the machine could connect to it directly, bypass
+the memory limit for unauthenticated connections, and fill the process's memory. So it is a socket file in a folder that
+only the node's user can enter.
 
 All functions block, except `Alias.detach` and `Alias.close`.
 """
@@ -42,7 +43,7 @@ def _make_in(parent: Path) -> Path:
     folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))  # mode 0700
     try:
         with unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-            probe.bind(str(folder / "p"))  # a socket's path is limited to about 100 bytes
+            probe.bind(str(folder / "p"))  # fails if the path exceeds a socket's limit of about 100 bytes
         (folder / "p").unlink()
     except OSError:
         remove_folder(folder)

@@ -1,9 +1,14 @@
 """Inspects and patches the HTTP/2 frames that a client sends, before they reach grpcio. PURE.
 
-grpcio does not report which connection a call arrived on, and reports a message's length only after it has received and
-decompressed all of it. So each call gets an extra header with a tag, and message lengths are reported as the frames
-pass. The "compressed" flag of each message is cleared, which leaves decompression to us. grpcio validates everything
-else.
+`connection.py` must know each call's client, and must reserve memory before a message is buffered. But grpcio does not
+report which connection a call arrived on, and reports a message's length only after it has received and decompressed
+all of it. So this module does three things as the frames pass:
+
+- It adds a header with a unique tag to each call, by which the handler finds the call's connection.
+- It reports the length of each message as soon as the message's prefix arrives.
+- It clears each message's "compressed" flag, so that the handler decompresses the message instead of grpcio.
+
+grpcio validates everything else.
 
 Sources: RFC 9113, sections 4 and 6; RFC 7541, section 6.2.2; gRPC over HTTP/2, "Length-Prefixed-Message".
 """

@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 
 SUBJECT = "the socket of gRPC"
 CONNECTIONS_PART = 8
-"""Logged-in connections may use the memory limit divided by this. Further ones keep counting as unauthenticated."""
+"""Logged-in connections may use an eighth of the memory limit, or number max_connections if that is more.
+
+Further connections stay charged to the budget for unauthenticated connections, even after they log in.
+"""
 
 log = logging.getLogger("shardforge.grpc")
 

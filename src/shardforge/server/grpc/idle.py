@@ -28,7 +28,10 @@ class CallSession:
         self.shapes = Shapes(session.settings)
 
     def drop(self) -> None:
-        """Free a suspended session's catalog now. The session has reference cycles, so only the collector frees it."""
+        """Release a suspended session's catalog snapshot now.
+
+        The session has reference cycles, so the snapshot would otherwise stay alive until the garbage collector runs.
+        """
         self.session.forget_catalog()
 
 

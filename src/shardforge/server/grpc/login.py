@@ -46,7 +46,8 @@ class Authenticator:
         sessions, attempt = self._sessions, Attempt(origin, split_user(request.user)[0], request.database)
         connection.ticket.advance()
         follower = await follower_of(sessions, attempt.user, attempt.database, request.settings)
-        # A login for the status has no database. Other calls check the token against the roles of a serving node.
+        # A login for a status request names no database, and must work without a majority. That is safe because any
+        # other call checks the token again, against the roles of a serving node.
         instance = follower or await (sessions.serving() if request.database else sessions.for_status())
         if request.client_final:
             connection.signer.check(_begun(request), request.nonce)
@@ -92,7 +93,8 @@ class Authenticator:
         """Return the role that a call's credentials authenticate. Raises NetworkError."""
         if given.signature is not None:
             return await self._by_token(connection, instance, attempt, given.signature)
-        # While nodes of 0.6.0 may still run, only clients of 0.6.0 can log in to all nodes.
+        # Clients of 0.6.0 send the password in cleartext. Allow that while nodes of 0.6.0 may still run, because only
+        # those clients can log in to all nodes.
         if given.password and instance.store.coordinator.cluster_version >= ClusterVersion.V0_7:
             check_private(self._logins, attempt, _CLEARTEXT_HINT)
         return await self._logins.by_password(instance, attempt, given.password, self._blocking, connection.ticket)
@@ -111,12 +113,15 @@ class Authenticator:
 
 
 def _begun(request: pb.LogInRequest) -> object:
-    """Return the subject that a nonce is signed for."""
+    """Return the data that a nonce's signature covers, which ties the nonce to the first step of its login."""
     return "nonce", request.user, request.client_first
 
 
 def _proven(role: Role | None, verifiers: tuple[Verifier, ...]) -> object:
-    """Return the subject that a token is signed for. It changes with the password, or if the role is recreated."""
+    """Return the data that a token's signature covers.
+
+    It changes with the password, or if the role is recreated, so either invalidates the token.
+    """
     return "token", role and role.id, verifiers
 
 

@@ -1,4 +1,4 @@
-"""Describes the gRPC calls that run no statement, for the audit log. PURE."""
+"""Extracts what the audit log records about administrative gRPC calls, such as backups and joins. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from shardforge.server.grpc.requests import read
 from shardforge.v1 import database_pb2 as pb
 
 PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
-"""The calls that are not audited. A backup or restore makes thousands, and its first and last calls are audited."""
+"""The calls that transfer a backup's pages. They are not audited, because a backup or restore makes thousands.
+
+Its first and last calls are audited.
+"""
 _SHOWN: Final = frozenset(
     {
         "destination",
@@ -26,7 +29,7 @@ _SHOWN: Final = frozenset(
         "address",
     }
 )
-"""Only these request fields are logged, so that a new field cannot leak a key by accident."""
+"""Only these request fields are logged, so that a new field cannot leak a secret by accident."""
 
 
 def described(method: str, data: bytes) -> tuple[str, dict[str, object]]:

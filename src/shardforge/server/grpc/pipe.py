@@ -1,7 +1,8 @@
 """Forwards data in both directions between two connections, with backpressure.
 
-The two ends need not connect at the same time. The first one is not read until the second exists. When one end is lost,
-the other is closed as soon as its pending data has been written.
+`gateway` uses this to join a client's connection to a local connection to the grpcio server. The two ends need not
+connect at the same time: the first is not read until the second exists. When one end is lost, the other is closed as
+soon as its pending data has been written.
 """
 
 from __future__ import annotations

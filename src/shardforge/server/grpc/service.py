@@ -61,14 +61,15 @@ OPTIONS = (
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_concurrent_streams", STREAMS_MAX),
     ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
-    ("grpc.http2.bdp_probe", 0),  # it would widen that window
+    ("grpc.http2.bdp_probe", 0),  # bandwidth probing would widen the window beyond WINDOW_BYTES
     ("grpc.http2.max_frame_size", FRAME_BYTES_MAX),
     ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 20_000),
     ("grpc.http2.max_ping_strikes", 0),  # else a client's keepalive pings would abort its long calls
-    # This counts calls whose objects are not freed yet, so it would refuse a client that respects STREAMS_MAX.
+    # grpcio's overload protection also counts finished calls that are not freed yet, so it would refuse a client that
+    # respects STREAMS_MAX.
     ("grpc.http.overload_protection", 0),
     ("grpc.so_reuseport", 0),
 )
@@ -274,9 +275,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return client
 
     async def _admit_observer(self, call: Call) -> bool:
-        """Log in a caller of the status or the metrics, and return whether it is a superuser. Raises DatabaseError.
+        """Log in a caller that requests the status or the metrics. Raises DatabaseError.
 
-        Without a majority the password may be outdated, so it grants only an ordinary role's view.
+        Returns whether the caller is treated as a superuser. While this node has no majority, its copy of the password
+        may be outdated, so a password then grants only what an ordinary role may see.
         """
         sessions, client = self._sessions, self._client(call)
         given = credentials_in(call.metadata)
@@ -310,7 +312,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             instance = await sessions.serving()
             caller = await self._log_in(call, instance, "")
             return instance, caller, await read_large(kind, await call.reader.only(admit_all))
-        user = credentials_in(call.metadata).user  # the login depends on the request
+        user = credentials_in(call.metadata).user  # the login needs the request's database and settings
         message: Any = await read_large(kind, await call.reader.only(partial(self._log_in_anywhere, call, user)))
         instance = await self._follower(message, user) or await sessions.serving()
         database = (message.database or user) if sessions.config.security.rules else ""
@@ -327,7 +329,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
         """Authenticate the caller for any database that admits it, so that a long request may be read.
 
-        The request names the real database, but is not known yet. The caller logs in to that database afterwards.
+        The real database is named in the request, which has not been read yet. The caller logs in to it afterwards.
         """
         sessions, client = self._sessions, self._client(call)
         stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None

@@ -39,8 +39,9 @@ class RevocableSink(Sink, Protocol):
 
 
 class RepetitionFailed(Exception):  # noqa: N818  # an outcome
-    """A statement failed because the transaction is a retry: one with the same idempotency key has already
-    committed.
+    """A statement failed because its transaction repeats one that has already committed with the same commit key.
+
+    A *commit key* is an idempotency key that the client chooses.
     """
 
 
@@ -105,7 +106,7 @@ class Run:
             raise _no_transaction_control(own=own)
         check_parameter_count(prepared, len(given.values))
         params = decoded(given.values, self._kept.parameters.decoders(prepared.parameter_types, given.formats))
-        is_last = own and prepared.columns is None  # rows might still exceed the size limit
+        is_last = own and prepared.columns is None  # a statement with rows must not commit yet: they may be too large
         try:
             outcome = await run_undescribed(partial(session.run, is_last=is_last), prepared, params)
             if outcome.copy_in is not None or outcome.copy_out is not None:

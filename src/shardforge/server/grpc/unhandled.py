@@ -1,4 +1,8 @@
-"""Tracks the gRPC calls that have arrived on a connection but have not reached their handler yet."""
+"""Tracks the gRPC calls that have arrived on a connection but have not reached their handler yet.
+
+`connection.py` registers each call under the tag that `frames.py` adds to its headers. When grpcio starts the handler,
+the handler looks the call up by that tag, and so learns which connection it came from.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ class Unhandled:
         self._streams: dict[str, tuple[int, Stream]] = {}
         """Keyed by tag, each with its arrival number."""
         self._firsts: dict[Stream, int] = {}
-        """The calls that are the first of their connection."""
+        """The arrival number of each waiting call that is the first on its connection."""
 
     def __len__(self) -> int:
         return len(self._streams)

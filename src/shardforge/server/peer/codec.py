@@ -1,10 +1,11 @@
 """Encodes the handshake messages with which nodes identify themselves or refuse each other. PURE.
 
-A connection starts with `MAGIC` and a byte that indicates whether TLS follows. Everything after that is a frame, and
-the first frame is a HELLO. Malformed input raises NetworkError 08P01.
+The *dialler* opens the connection, and the *answerer* accepts it. A connection starts with `MAGIC` and a byte that
+indicates whether TLS follows. Everything after that is a frame, and the first frame is a HELLO. Malformed input raises
+NetworkError 08P01.
 
-If both sides have a cluster key, they prove it to each other. The dialler goes first, so an unauthenticated peer gets
-no data from which to guess the key:
+If both sides have a cluster key (a shared secret), they prove it to each other. The dialler goes first, so an
+unauthenticated peer gets no data from which to guess the key:
 
     dialler:   HELLO with a nonce                 PROOF
     answerer:                     CHALLENGE             HELLO with a proof, if the dialler's was right
@@ -33,7 +34,10 @@ OPENING_BYTES = len(MAGIC) + 1
 
 LOWEST_VERSION = int(OLDEST)
 HIGHEST_VERSION = int(NEWEST)
-"""Members use no protocol version below their cluster's. Up to version 2, one node held all locks and commits."""
+"""The range of protocol versions that this release supports. A member uses none below its cluster's version.
+
+Up to version 2, a single node held all locks and commits.
+"""
 
 HELLO_BYTES_MAX = 64 * 1024
 """The maximum number of bytes read from a node that has not identified itself."""
@@ -53,7 +57,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     proof: bytes = b""
     """The answerer's proof of the key."""
     address: str = ""
-    """The address of a dialling member, for a node that has lost its disk and therefore all addresses."""
+    """The dialling member's own address, from which a node that has lost its disk can find its cluster again."""
     claim: int = 0
     run: str = ""
     """`claim` and `run` distinguish two processes that have the same node id (`cluster.claims`).
@@ -65,8 +69,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[bytes, bytes]:
     """Compute the dialler's and the answerer's proof for the payload of the dialler's HELLO.
 
-    The proofs include the `dialled` node, or 0 for any, so an attacker at one member's address cannot relay them to
-    another.
+    The proofs cover the id of the `dialled` node, or 0 for any node. So an attacker who listens at one member's address
+    cannot relay them to another member.
     """
     said = _encoder.encode((hello, challenge, dialled))
     dialler, answerer = (hmac.digest(secret.encode(), side + said, "sha256") for side in (b"D", b"A"))

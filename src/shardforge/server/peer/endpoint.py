@@ -58,9 +58,9 @@ class Endpoint(Network):
         self.callers: set[str] = set()
         """The addresses of the first `CALLERS_MAX` nodes, of any cluster, that have dialled this node."""
         self.foreign_callers: dict[str, tuple[str, TrustLevel]] = {}
-        """The cluster id and the standing of members of other clusters that have dialled this node, by address."""
+        """The cluster id and the trust level of members of other clusters that have dialled this node, by address."""
         self.last_foreign_caller = ""
-        """The address of the latest such caller, even if it was unauthenticated."""
+        """The address of the last member of another cluster that dialled this node, even if it was unauthenticated."""
         self.greetings_failed = 0
         self._operations: set[str] = set()
         self._key = ClusterKey()
@@ -124,7 +124,10 @@ class Endpoint(Network):
         self.serve_strangers(method, checked)
 
     def open_to_operators(self, method: str, watch: OperatorWatch) -> None:
-        """Also serve a members' method to commands that have the key or a certificate, or that are trusted."""
+        """Make a method that is served to members available to operators too.
+
+        An operator is a command that has the cluster key or a certificate, or that connects from a trusted address.
+        """
 
         async def handler(standing: TrustLevel, body: bytes) -> bytes:
             if standing is TrustLevel.UNKNOWN:
@@ -136,8 +139,9 @@ class Endpoint(Network):
         self.serve_strangers(method, handler, watch)
 
     def defer_trust(self, method: str, wait: Callable[[], Awaitable[None]]) -> None:
-        """Before an unauthenticated call of `method`, await `wait`, so that this node can decide whether to
-        trust it.
+        """Make unauthenticated calls of `method` await `wait` first, and then check again whether they are trusted.
+
+        A newly started node cannot decide whom to trust until it has read the roles.
         """
 
         async def trusts(transport: asyncio.BaseTransport) -> bool:

@@ -1,10 +1,13 @@
-"""Encodes and decodes the frames, calls and responses between nodes. PURE.
+"""Encodes and decodes the frames on a connection between nodes. PURE.
 
     length of the payload (4) | kind (1) | CRC32C over length, kind and payload (4) | payload
 
-The payload of a CALL is its id (8), the length of the method's name (1), the name and the body. The payload of an
-ANSWER or an ERROR is the id of the call (8) and the body. All integers are big-endian. Malformed input raises
-NetworkError 08P01, which closes that connection and has no other effect.
+The kind FRAME carries a one-way message. The payload of a CALL is its id (8), the length of the method's name (1), the
+name and the body. The payload of an ANSWER or an ERROR is the id of the call (8) and the body. The other kinds belong
+to the handshake (`codec.py`).
+
+All integers are big-endian. Malformed input raises NetworkError 08P01, which closes that connection and has no other
+effect.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
 """Implements `ports.Network` over TCP.
 
-A node dials every node that it sends to, so there are up to two connections between two nodes, and only responses
-arrive on the one that we dialled. A node identifies itself in its first frame. A node of another cluster, or without a
-common protocol version, gets a refusal and is disconnected. Both sides prove that they are members, with certificates
-or with the cluster key. Only TLS protects the traffic after that. A *stranger* is a caller without a cluster id, such
-as a command.
+A node dials every node that it sends to, so there are up to two connections between two nodes. Each carries the
+dialler's calls and frames in one direction, and the responses in the other.
 
-Two processes may present the same node id, for example after a data directory was copied. The id belongs to the one
+A node identifies itself in its first frame. A node of another cluster, or without a common protocol version, gets a
+refusal and is disconnected. Both sides prove that they are members, with certificates or with the cluster key. The key
+only authenticates the handshake: without TLS, later traffic is unprotected. A *stranger* is a caller without a cluster
+id, such as a command.
+
+Two processes may present the same node id, for example after a data directory was copied. The id belongs to the process
 with the higher *claim*, a fencing number that rises with each takeover. If the claims are equal, it belongs to the
-process that we dialled.
+process that responded when this node dialled that id.
 
 Calls follow the contract of `ports.Network`. A call whose handler responds synchronously costs about 6 to 15 µs of CPU
 time on both sides together, as long as several are in flight. It needs no task and no timer, and shares a write.
@@ -81,7 +83,7 @@ class PeerNetwork(Endpoint):
         self._queue_bytes_max = queue_bytes_max
         self._peers: dict[NodeId, Peer] = {}
         self._runs: dict[NodeId, str] = {}
-        """The process that responded when each node was last dialled."""
+        """The random id (`Hello.run`) of the process that responded when each node was last dialled."""
         self._unknown_dropped = 0
         self._other_sent = 0
         self._gone_reconnects = 0
@@ -296,7 +298,7 @@ class PeerNetwork(Endpoint):
             if self._tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
                 raise NetworkError(f"{address} cannot accept this node: {problem}", "28000") from error
             raise
-        if self._demands_tls and not authenticated(dialled.handshake.transport):  # a reload happened meanwhile
+        if self._demands_tls and not authenticated(dialled.handshake.transport):  # TLS became required while dialling
             dialled.handshake.transport.abort()
             raise tls_mismatch(here=True)
         return dialled
@@ -347,7 +349,7 @@ class PeerNetwork(Endpoint):
         if self.is_private and standing < TrustLevel.PROVEN:
             hint = "Commands need the password of its connection string in PGPASSWORD."
             raise NetworkError("this node admits only the program that runs it", "42501", hint=hint)
-        if self._demands_tls and standing is not TrustLevel.CERTIFIED:  # a reload happened meanwhile
+        if self._demands_tls and standing is not TrustLevel.CERTIFIED:  # TLS became required during the handshake
             raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
@@ -396,7 +398,8 @@ class PeerNetwork(Endpoint):
     # ---- callbacks from connections --------------------------------------------------------------
 
     def _take_returned(self, node: NodeId, frame: bytes) -> None:
-        if node in self._incoming:  # else it may not have proved the key; its requests are resent anyway
+        # Else the sender may not have proved the key; dropping is safe, as requests are resent.
+        if node in self._incoming:
             self.take_frame(node, frame)
 
     def _link_lost(self, link: Incoming) -> None:

@@ -109,7 +109,7 @@ class Peer:
         self.links = 0
         """The number of connections made so far. All but the first are reconnects."""
         self.moves = 0
-        """The number of times that bytes were seen to arrive, or to leave the transport."""
+        """The number of times that bytes were seen to arrive from the node, or to leave the write buffer."""
         self.failure: DatabaseError | None = None
         """The error of the last connection attempt. None unless the node is known to be unreachable."""
         self.on_broken: Callable[[], None] = lambda: None
@@ -142,8 +142,9 @@ class Peer:
         return self._link is not None and self._link.writable and not self._link.transport.is_closing()
 
     def progress(self) -> int:
-        """Update and return `moves`, which shows that the connection works even while a call waits behind a
-        large one.
+        """Update and return `moves`, a counter that rises whenever data flows on the connection.
+
+        It shows that the connection works even while a call is stuck behind a large transfer.
         """
         link = self._link
         if link is not None:

@@ -35,7 +35,7 @@ def to_client(message: bytes, encoding: str) -> bytes:
     """
     if message.isascii():
         return message
-    binary = _HEAD + 4 if message[:1] == b"A" else _HEAD
+    binary = _HEAD + 4 if message[:1] == b"A" else _HEAD  # a notification starts with a 4-byte process id
     text = encode_anyhow(message[binary:].decode(), encoding)
     length = binary - 1 + len(text)
     return message[:1] + length.to_bytes(4, "big") + message[_HEAD:binary] + text

@@ -94,13 +94,13 @@ class Connection(asyncio.Protocol):
         self._queued_bytes = 0
         self._reservation = Reservation(sessions.budget)
         self._is_charged = True
-        """Whether its messages are currently charged to a budget. Short messages of a logged-in client are not."""
+        """Whether this connection's messages are charged to a budget now. Short ones of a logged-in client are not."""
         self._is_expected = False
         """Whether memory is reserved for the long message that is arriving."""
         self._longest = 0
         """The memory of the longest message, with its copies, since the last time that all messages were answered."""
         self._stall: asyncio.Task[None] | None = None
-        """The task that waits for a long message's memory, or for the thread that joins it. It pauses reading."""
+        """The task that waits for a long message's memory, or for the thread that assembles it. Reading is paused."""
         self._answering = False
         """Whether it is currently answering messages on the fast path, outside its flow."""
         self._reading = True
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
         reader, reservation, copies = self.reader, self._reservation, _copies(self.reader.long_kind)
         try:
             with self.sessions.budget.awaited():
-                while self._longest and not self._is_expected:  # no timeout while its own statements are running
+                while self._longest and not self._is_expected:  # no timeout while earlier messages still hold memory
                     await unpatched.sleep(POLL_SECONDS)
                     self._is_expected = reservation.try_expect(reader.long_bytes, copies)
             if not self._is_expected:
@@ -238,10 +238,10 @@ class Connection(asyncio.Protocol):
             self._flow.resume()
 
     def _woken(self) -> None:
-        """Continue the parked statement, whose call has completed.
+        """Continue the parked statement, whose shard call has completed.
 
-        This runs while a frame or a log entry is being processed. So it finishes only that statement, and defers the
-        next.
+        This callback runs in the middle of processing another node's message or a Raft log entry. So it finishes only
+        that statement, and schedules the queued messages for later.
         """
         conversation = self.conversation
         assert conversation is not None, "it has parked the statement"

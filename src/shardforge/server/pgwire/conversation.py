@@ -133,7 +133,7 @@ class Conversation:
             self._listening, body = True, b""  # an idle session must not retain a long message
             kind, body = await next_message()
             self._listening = False
-            begun = self.is_half_done()  # a cancel during a pause would leave it half done
+            begun = self.is_half_done()  # if so, do not pause: a cancel during the pause would abandon the message
             if not begun and (not output.writable or self._now_ns() > self._slice_ends):
                 await self._pause()
             if kind == SYNC:
@@ -211,7 +211,7 @@ class Conversation:
                     return count
         except Exception as error:  # noqa: BLE001
             fast_paths.failures.note(error)
-            return count  # the handler had no effect; the flow reruns it, and it fails again or runs preemptibly
+            return count  # the handler had no effect, so the flow reruns it, preemptibly, and reports any error
         return len(messages)
 
     def _try_message(self, kind: int, body: bytes, sync_follows: bool) -> bool:
@@ -235,7 +235,7 @@ class Conversation:
         return True
 
     def unless_parked(self, begun: Outcome | Parked | None) -> Outcome | None:
-        """Return the outcome of `Session.try_run`, if it has one. A statement that must wait becomes `parked`."""
+        """Return the result of `Session.try_run`. If it is a statement that must wait, set `parked` and return None."""
         if isinstance(begun, Parked):
             self.parked = begun
             return None
@@ -268,7 +268,7 @@ class Conversation:
                 if _is_sync(messages, 1) and self._try_sync(b""):
                     count = 2
         except Exception as error:  # noqa: BLE001
-            fast_paths.failures.note(error)  # the flow reruns it, and it fails again or runs preemptibly
+            fast_paths.failures.note(error)  # the flow reruns the handler, preemptibly, and reports any error
         return count
 
     def _may_go_on(self) -> bool:
@@ -391,7 +391,7 @@ class Conversation:
             self.ready()
         elif kind >= frontend.REFUSED:
             self._extended.refuse(kind, body)
-        elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # those are left over from a failed COPY
+        elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # COPY messages here are left over from a failed COPY
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 
     async def _guarded(self, kind: int, statement: Awaitable[None]) -> None:

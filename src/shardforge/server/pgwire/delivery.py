@@ -1,4 +1,8 @@
-"""Delivers asynchronous messages at the client's pace: notifications while it is idle, notices during a statement."""
+"""Sends a client the messages that it did not request: LISTEN/NOTIFY notifications, and notices.
+
+Notifications are sent while the session is idle, and notices while a statement runs. Notifications wait in the
+session's inbox for as long as the client reads too slowly.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,9 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.session.state import SessionState
 
 WRITES_AT_ONCE: Final = 8
-"""The maximum number of writes before a ReadyForQuery. That is a few thousand notifications, or ten milliseconds."""
+"""The maximum number of notification writes before a ReadyForQuery: a few thousand notifications, or ten
+milliseconds.
+"""
 
 
 class Delivery:
@@ -58,6 +64,9 @@ class Delivery:
             output.flush()
 
     def end(self, error: QueryError) -> None:
-        """Close the connection, deferred until the work that filled the inbox has finished."""
+        """Close the connection because its inbox has overflowed.
+
+        The close is deferred, because the caller may be inside the commit that filled the inbox.
+        """
         self._log.error(error, self._session)
         self._hang_up(error)

@@ -126,7 +126,10 @@ class Portal:
         self.ran = False
         """Whether it has been run directly, rather than through its cursor."""
         self.failure: Exception | None = None
-        """The error from sending the row of a write that ran on the fast path. `Extended.execute` raises it."""
+        """The error from encoding the result rows of a write that already ran on the fast path.
+
+        The write must not run again, so `Extended.execute` raises this error instead.
+        """
         self.tag = ""
         """Its command tag, if the tag has no row count."""
 
@@ -175,7 +178,8 @@ class Extended:
 
     def refuse(self, kind: int, error: bytes) -> None:
         """Raise the error of a message that was discarded."""
-        if kind == frontend.REFUSED_PARSE:  # its name is unknown, and a Bind must not run the previous statement
+        # The statement's name is unknown, so drop the unnamed one: a Bind must not run it.
+        if kind == frontend.REFUSED_PARSE:
             self.forget("")
         raise decode_error(error)
 
@@ -337,10 +341,10 @@ class Extended:
         self.output.add(self._shape(portal, columns).description)
 
     def take_back_description(self, portal: Portal) -> bool:
-        """Withdraw the portal's RowDescription if it was just queued, because the columns may still change.
+        """Withdraw the portal's RowDescription if it is the last message queued. Returns whether it was withdrawn.
 
-        Returns whether it was withdrawn. PostgreSQL locks a statement's tables when it parses it, but here they are
-        locked when it runs.
+        This is needed when DDL changes the result's columns between Describe and Execute. That cannot happen in
+        PostgreSQL, which locks a statement's tables when it parses it. Here they are locked only when it runs.
         """
         shape, portal.shape = portal.shape, None
         return shape is not None and self.output.take_back(shape.description)

@@ -1,9 +1,12 @@
 """Runs a coroutine inline (a *flow*), without a trip through the event loop unless it has to wait.
 
-An asyncio Task schedules each step on the loop's queue, so even a statement that never waits would cost one hop per
-message. A `Flow` steps its coroutine directly: when it is started, when arriving data `resume`s it, and when a future
-that it awaits is done. Code inside it awaits futures as usual. It must not use the current task (`asyncio.timeout`,
-`asyncio.wait_for`, `TaskGroup`), since there is none.
+Each PostgreSQL connection handles its messages in a flow. An asyncio Task schedules each step on the loop's queue, so
+even a statement that never waits would cost one extra loop iteration per message. A `Flow` steps its coroutine
+directly: when it is started, when the connection calls `resume` because data has arrived, and when a future that it
+awaits is done.
+
+Code inside a flow awaits futures as usual. It must not use the current task (`asyncio.timeout`, `asyncio.wait_for`,
+`TaskGroup`), since there is none.
 """
 
 from __future__ import annotations

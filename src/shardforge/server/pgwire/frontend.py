@@ -29,12 +29,12 @@ MESSAGE_BYTES_MAX = 1 << 30
 """The largest message PostgreSQL accepts."""
 STARTUP_BYTES_MAX = 10_000
 LONG_BYTES: Final = 64 << 10
-"""The reader stops at the header of a longer message, until the caller decides whether to keep it."""
+"""The reader stops at the header of a longer message, until the caller has reserved memory for it or refused it."""
 CUT_MAX: Final = 2048
 """The maximum number of messages split off at a time. As objects, tiny messages take many times their wire size."""
 
 FRAME_BYTES_KEPT = 256
-"""The maximum size of a Bind, without its values, that is cached. Names and formats count."""
+"""A Bind is cached only if its names and formats take at most this many bytes."""
 _NULL: Final = 0xFFFF_FFFF
 """The length field of a NULL parameter."""
 

@@ -1,9 +1,11 @@
 """Supports the Python client's pooled (*kept*) connections, on which each call must appear to have its own session.
 
-A *call* lasts from a Parse to the next ReadyForQuery outside a transaction block. `begin` refuses the call if the role,
-the database or the configuration has changed since the login. `end` checks whether the call has left any state in the
-session, which only the node can know. It reports in the call's last response whether the connection is reusable, so the
-client needs no round trip to clean up. `encoding/kept.py` defines the protocol extensions.
+A *call* is one use of the Python API, such as `execute`. On the wire it lasts from a Parse to the next ReadyForQuery
+outside a transaction block. `begin` refuses the call if the role, the database or the configuration has changed since
+the login, and the client then logs in again. `end` checks whether the call has left state in the session, such as a
+changed setting or a prepared statement, which only the node can know. It reports in the call's last response whether
+the connection is reusable, so the client needs no round trip to clean up. `encoding/kept.py` defines the protocol
+extensions.
 
 Invariants: a call runs only if a new login would give it the same session. No error invites a retry once the call may
 have committed something.
@@ -45,9 +47,9 @@ class PooledCalls:
         """Whether the session has changed its settings, as of `_settings_version`."""
         self._is_retired = False
         self._is_reported_reusable: bool | None = None
-        """The reusability that was last reported.
+        """The value of the reusable flag that was last sent to the client.
 
-        The login always reports it, or the client would refuse the server.
+        It starts as None so that the login always sends the flag. A client refuses a server that does not send it.
         """
         self._result_bytes = 0
         self._is_in_call = False
@@ -136,7 +138,7 @@ class PooledCalls:
     def end(self) -> bytes:
         """End the call. Returns the ParameterStatus to send to the client, if one is needed."""
         session = self._session
-        session.is_spare |= self._is_in_call  # a new connection is not spare: its first call is in flight
+        session.is_spare |= self._is_in_call  # only now may it be evicted: a new one awaits its first call
         self._is_in_call = False
         session.forget_call()
         is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())

@@ -292,7 +292,7 @@ class Output:
         self, outcome: Outcome, columns: Sequence[OutputColumn] | None, formats: Sequence[int]
     ) -> str:
         """Send all rows and CommandComplete, and return the command tag."""
-        # A rule's rows may lack columns.
+        # Rows that a rewrite rule produced may have no column description, and are then not sent.
         count = 0 if columns is None else await self.send_rows(outcome, columns, formats)
         tag = outcome.complete(count)
         if outcome.packed_rows is not None and tag == "SELECT":

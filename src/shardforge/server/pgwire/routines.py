@@ -1,7 +1,8 @@
 """Supplies the PostgreSQL source location (error fields F, L and R) for the errors where clients rely on it. PURE.
 
-Drivers prepare a statement again on `RevalidateCachedQuery`. Many web applications check for `_bt_check_unique`,
-`string_to_uuid` or `errorMissingColumn`. Errors that no client is known to inspect have no routine.
+Some clients recognize an error by the name of the C function (*routine*) that raised it in PostgreSQL. Drivers prepare
+a statement again on `RevalidateCachedQuery`. Many web applications check for `_bt_check_unique`, `string_to_uuid` or
+`errorMissingColumn`. Errors that no client is known to inspect have no routine.
 
 Source: the responses of PostgreSQL 15.
 """

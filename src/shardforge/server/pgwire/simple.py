@@ -61,11 +61,14 @@ class Simple:
         self._known: Prepared | None = None
         """The query's statement, if it is in the plan cache."""
         self._unsent: Outcome | None = None
-        """Its outcome, if the rows could not be sent immediately. A write must not run again."""
+        """The statement's outcome, if its rows could not be sent at once.
+
+        It is saved because a write must not rerun.
+        """
 
     @property
     def is_begun(self) -> bool:
-        """Whether a Query is half done."""
+        """Whether the fast path has started a Query and left it unfinished."""
         return self._stage is not _Stage.BEGINNING
 
     def try_answer(self, body: bytes) -> bool:
@@ -79,7 +82,7 @@ class Simple:
             return self._try_run(text)
         except Exception as error:  # noqa: BLE001
             fast_paths.failures.note(error)
-            return False  # the flow reruns it, and it fails again or runs preemptibly
+            return False  # the flow reruns the statement, preemptibly, and reports any error
 
     def _begin(self, text: str) -> str:
         session = self._session

@@ -64,7 +64,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     keep = options.pop(kept.OPTION, None)
     connection.is_kept = keep is not None
     user, in_name = split_user(parameters.get("user", ""))
-    database, _ = split_user(parameters.get("database") or user)  # libpq's default is the whole user name
+    database, _ = split_user(parameters.get("database") or user)  # libpq defaults the database to the unsplit user name
     attempt = connection.attempt = Attempt(connection.origin, user, database)
     check_tls(sessions.config.security, attempt.origin, "Connect with sslmode=require.")
     _negotiate(connection, code, parameters)
@@ -119,8 +119,8 @@ def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) ->
 async def _ask_for_secret(connection: Connection, attempt: Attempt) -> None:
     """Ask for the node's secret in cleartext, and check it.
 
-    Only a private node, which is embedded in a program, has a secret. It listens only on loopback, where SCRAM would
-    protect nothing and would cost each test milliseconds.
+    Only a private node, which is embedded in a program such as a test suite, has a secret. It listens only on loopback,
+    where SCRAM would protect nothing and would add milliseconds to each login.
     """
     connection.write(backend.authentication(CLEARTEXT_PASSWORD, b""))
     given = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")

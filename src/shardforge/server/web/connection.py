@@ -1,5 +1,7 @@
 """Charges an HTTP connection's buffers to the memory budget for unauthenticated connections (the *lobby*).
 
+aiohttp does not report its memory use, so this module estimates it from the bytes and lines received.
+
 A `Ticket` is the connection's share of that budget. It is held until the connection closes, because HTTP authenticates
 requests and not connections.
 """
@@ -16,7 +18,7 @@ from shardforge.server.lobby import Ticket
 LINE_BYTES: Final = 512
 """The memory of the objects that aiohttp creates for one line of a request."""
 COPIES: Final = 3
-"""aiohttp keeps a header both as bytes and as text, which may take two bytes per character."""
+"""The memory per received byte: aiohttp keeps a header as bytes, and as text of up to two bytes per character."""
 
 
 class Connection(asyncio.Protocol):
@@ -45,7 +47,7 @@ class Connection(asyncio.Protocol):
 
     def answer(self, request: web.Request, size: int) -> bool:
         """Charge for a response of `size` bytes. Returns False if there is no room to buffer it for a slow reader."""
-        self._lines -= len(request.raw_headers) + 2
+        self._lines -= len(request.raw_headers) + 2  # plus the request line and the blank line
         if self._lines <= 0:
             self._lines = self._bytes = 0
         return self._hold(size)

@@ -1,6 +1,8 @@
-"""Computes a cluster's rates and latencies over time from samples of its processes' counters. PURE.
+"""Computes the cluster-wide rates and latencies for the web console's charts. PURE.
 
-A sample's `moment` is the number of its sampling interval.
+Every process samples its cumulative counters once per interval of `SAMPLE_SECONDS`. A sample's `moment` is the number
+of that interval since 1970, so the samples of different processes line up. `series` turns each process's consecutive
+samples into rates, and sums them over all processes.
 """
 
 from __future__ import annotations

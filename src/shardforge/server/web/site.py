@@ -1,4 +1,7 @@
-"""Defines the routes of the HTTP port. If the node has a certificate, the same port also serves HTTPS."""
+"""Serves a node's HTTP port: Prometheus metrics, health probes, and the web console with its JSON API.
+
+If the node has a certificate, the same port also serves HTTPS.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +108,7 @@ class Site:
             shutdown_timeout=0.1,
             keepalive_timeout=HEADER_SECONDS,
             lingering_time=BODY_SECONDS,
-            auto_decompress=False,  # a body is charged by the bytes that arrive
+            auto_decompress=False,  # the memory budget counts only the bytes received
         )
 
     def use_tls(self, tls: ssl.SSLContext | None) -> None:
@@ -177,7 +180,7 @@ class Site:
     async def _scrape(self, request: web.Request) -> web.Response:
         accepted, names = request.headers.get("Accept", ""), request.query.getall("name[]", [])
         async with self._scraping:  # a flood of scrapes must not take all threads
-            connection_of(request)  # it may have been evicted meanwhile
+            connection_of(request)  # raises if the connection was evicted during the wait
             body, content_type = await asyncio.to_thread(self._metrics, accepted, names)
         response = web.Response(body=body, headers={"Content-Type": content_type})
         response.enable_compression()
@@ -293,7 +296,7 @@ def _json(value: Any, status: int = 200) -> web.Response:
 
 
 async def _body[T](request: web.Request, kind: type[T]) -> T:
-    """Decode a JSON body. Other types are refused, because an HTML form could send them.
+    """Decode a JSON body. Other content types are refused, because another site's HTML form could send them.
 
     A number may be sent as a string, because JavaScript's numbers have only 53 bits.
     """

@@ -250,7 +250,7 @@ def _age(timestamp: int, now_us: int) -> float:
 async def _sessions(session: Session) -> list[Json]:
     now_us, found = session.instance.clock.wall_us(), []
     for one in list(session.virtual_context().activity()):
-        if one.pid == session.process_id or one.query_start is None:  # the role may not see it
+        if one.pid == session.process_id or one.query_start is None:  # skip the console's own session, and hidden ones
             continue
         found.append(
             {

@@ -1,4 +1,8 @@
-"""Manages the console's logins. A token is valid only while its role could still log in the same way."""
+"""Logs users in to the web console, and checks the bearer token that their later requests carry.
+
+Tokens exist only in this node's memory. Every request repeats the login checks, so a token stops working as soon as its
+role is dropped, loses LOGIN, or would need a password other than the one it logged in with.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +78,7 @@ class Visitors:
             # DNS rebinding: another site can point its own name at this address, and would then have the same origin.
             raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
         try:
-            session = sessions.begin(instance, role, attempt, {})  # the database may refuse the role
+            session = sessions.begin(instance, role, attempt, {})  # a trial session checks access to the database
         except DatabaseError as error:
             sessions.audit.log_refusal(error, *attempt)
             raise

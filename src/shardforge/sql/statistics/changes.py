@@ -1,10 +1,10 @@
 """Counts the changed rows of each table, from the keys that are committed at the shard leaders.
 
-The counts decide when a table is sampled again for statistics (`renewal.py`). Each table's `Tally` also keeps
-*landmarks*, which are evenly spaced keys of its changes. A *colocated* table is one whose keys start with a shard key.
+The counts decide when a table is sampled again for statistics (`renewal.py`). They are taken at commit and not per
+statement, because a statement may be rolled back, and a sample taken before its commit would not see its rows.
 
-Statements cannot do the counting, because some are rolled back, and a sample taken before their commit does not see
-their rows.
+Each table's `Tally` also keeps *landmarks*: the key of every n-th change. They show the sampler where new rows are
+dense. A *colocated* table is one whose keys start with a shard key instead of the table number.
 """
 
 from __future__ import annotations

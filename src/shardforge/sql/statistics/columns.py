@@ -31,7 +31,7 @@ _MEASURED: Final = 256
 _SELF_ORDERED: Final = frozenset(
     {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
 )
-"""Python compares values of these kinds as their keys do, so only the values that are stored need to be encoded."""
+"""Python orders values of these types as their encoded keys sort, so they need no encoding to be compared."""
 
 
 def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
@@ -45,7 +45,7 @@ def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
 def _has_histogram(type_oid: int) -> bool:
     """Whether a type gets a histogram.
 
-    Document types do not: range queries on them are rare, and keys slow to encode.
+    Document types do not, because range queries on them are rare, and their sort keys are slow to encode.
     """
     return keys.can_be_key(type_oid) and kind_of(type_oid) not in ("jsonb", "tsvector", "hstore")
 

@@ -109,9 +109,10 @@ def outdates_plans(old: TableStatistics | None, new: TableStatistics | None) -> 
 
 
 def are_alike(table: Table, known: TableStatistics | None, other: Table, found: TableStatistics | None) -> bool:
-    """Whether a plan for one table is also appropriate for another with the same definition.
+    """Whether a plan for one table is also appropriate for another table with the same definition.
 
-    The thresholds are wider than those of `outdates_plans`, so that a few plans cover tenants of all sizes.
+    This lets tenants that each have their own copy of a table share plans. The thresholds are wider than those of
+    `outdates_plans`, so that a few plans cover tenants of all sizes.
     """
     rows = table.row_estimate if known is None else known.rows
     own = other.row_estimate if found is None else found.rows

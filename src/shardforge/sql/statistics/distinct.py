@@ -1,8 +1,9 @@
 """Estimates the number of distinct values in a table from a sample. PURE.
 
-Equal values are often clustered, like the lines of one order. A block of adjacent rows would then suggest that the
-table has few values. So a value is counted once per block, and only in the block where its run ends, which yields a
-sample of the table's runs.
+A sample consists of *blocks* of adjacent rows. Equal values are often adjacent too, like the order id in the lines of
+one order, so counting rows would suggest that the table has few values. Instead, a value is counted once per block, and
+not at all if its run continues past the end of the block. The result is a sample of the table's runs of equal values,
+rather than of its rows.
 
 The number of values that the sample missed is estimated from the numbers of values seen once, twice and three times.
 
@@ -19,12 +20,12 @@ from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
 _TAIL_WEIGHT: Final = 0.7
-"""The weight of the upper bound in the estimate.
+"""The estimate is a weighted geometric mean of a lower and an upper bound. This is the upper bound's full weight.
 
 This value minimizes the worst error over Zipf, power and log-normal distributions.
 """
 _TRUSTED: Final = 30
-"""When this many values were seen twice, the measured skew gets half of its full weight."""
+"""The upper bound gets half of its full weight when this many values were seen twice, and less with fewer."""
 
 END: Final = object()
 

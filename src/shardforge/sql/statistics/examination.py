@@ -42,7 +42,7 @@ class Order(NamedTuple):
     table_id: int
     version: int
     position: int
-    """The position of the controller's catalog, which contains this version of the table."""
+    """The position of the controller's catalog. The receiver waits for it, so that it knows this table version."""
     changed: list[bytes] | None
     """Keys that are spread evenly among the table's recent changes, or None to request only a rough row count."""
     only: tuple[int, ...] = ()
@@ -115,7 +115,8 @@ class Examiner:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         sample = await followed_by(self._sample(transaction, table, changed), transaction.rollback)
         snapshot = self._catalog.snapshot_of(database_id)
-        # The planner's default for a table without statistics is safer than "empty", which soon becomes wrong.
+        # Do not give an empty table its first statistics. "Empty" soon becomes wrong, so the planner's default for a
+        # table without statistics is safer.
         if changed is None or snapshot is None or not (sample.rows or snapshot.statistics_of(table) is not None):
             return Finding(sample.rows)
         return Finding(sample.rows, await self._summarize(snapshot.database.name, table, sample, only))

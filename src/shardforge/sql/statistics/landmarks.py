@@ -1,7 +1,8 @@
-"""Finds *landmarks*: keys that are spread about evenly among a table's rows, taken from its shards' file indexes.
+"""Finds *landmarks*: keys that are spread about evenly among a table's rows, to guide sampling (`sampling.py`).
 
-The key range alone does not show where rows are dense: one tenant among thousands may have a third of them. A sample
-that starts from the landmarks cannot miss such a tenant.
+They come from the indexes of the shards' storage files, so no rows are read. The key range alone does not show where
+rows are dense: one tenant among thousands may have a third of them. A sample that starts from the landmarks cannot miss
+such a tenant.
 """
 
 from __future__ import annotations

@@ -68,7 +68,10 @@ _STEADY_PAUSE: Final = 50
 """A table that has not doubled is not resampled for this multiple of the time that its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
 _CHECK_FACTOR: Final = 1.3
-"""The tolerance of the rough count that detects changes which an earlier controller did not sample."""
+"""A new controller takes a rough row count of each table, to detect changes that its predecessor did not sample.
+
+The count may differ from the stored statistics by up to this factor.
+"""
 _LOAD_ROWS: Final = 10_000
 _SPARE: Final = 1000
 
@@ -264,10 +267,11 @@ class Renewer:
         """Run one round. A new controller's first round only finds the candidates."""
         if self._has_begun_term:
             await preemptible(self._round())
-        elif META_SHARD not in self._store.coordinator.frozen:  # if frozen, writes fail and tables may seem dropped
+        # While it is frozen, writes fail and tables may seem dropped.
+        elif META_SHARD not in self._store.coordinator.frozen:
             self._reports.sums = True
             self.resting.clear()
-            self._watches.clear()  # an earlier controller counted the intervening changes
+            self._watches.clear()  # changes since this process's last term went to another controller
             self._places.clear()
             await preemptible(self._track_all())
             self._has_begun_term = True
@@ -349,7 +353,8 @@ class Renewer:
     def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float, *, anywhere: bool) -> bool:
         """Whether a load or a series of index builds is in progress, so that sampling should wait.
 
-        With `anywhere`, builds on other tables count too, because a script often returns to this table later.
+        With `anywhere`, index builds on other tables count too, because a migration script often goes on to add more
+        indexes to this table.
         """
         before, watch.seen = watch.seen, (tally.count, table.version)
         if watch.due_since is None:
@@ -448,10 +453,10 @@ class Renewer:
             self._track(place)  # DDL may have run during the commit
 
     async def _write(self, transaction: Transaction) -> Renewals:
-        """Write the new statistics, skipping those whose rows an ANALYZE has locked."""
+        """Write the new statistics. Skip a table if a running ANALYZE has locked its statistics row."""
         places = sorted(self._unstored)
         locks = await transaction.lock(list(map(statistics_key, places)), LockStrength.UPDATE, WaitPolicy.SKIP)
-        await self._catalog.catch_up()  # an ANALYZE committed by another process removes its table from the list
+        await self._catalog.catch_up()  # drops from `_unstored` any table that another process has just analyzed
         written: dict[TablePlace, TableStatistics | None] = {}
         for place, lock in zip(places, locks, strict=True):
             yield_point()

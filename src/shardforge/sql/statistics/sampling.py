@@ -1,9 +1,15 @@
-"""Samples a table's rows through a transaction, so that it works across shards and nodes and sees its own writes.
+"""Samples a table's rows for statistics, without reading all of a large table.
 
-A small table is read in full. For a hash-sharded table, some buckets are read, each of which is a uniform sample.
-Otherwise the key range is bisected recursively into *stretches*. A stretch with few rows is read as one block. At each
-level, only some of the larger stretches are divided further, and each of these is weighted to represent its skipped
-neighbors. A *colocated* table shares its key range with other tables, whose rows are filtered out.
+It reads through a transaction, so it works across shards and nodes and sees that transaction's own writes. The method
+depends on the table:
+
+- A small table is read in full.
+- Of a hash-sharded table, some buckets are read, each of which is a uniform sample.
+- Otherwise the key range is bisected recursively into *stretches*, until a stretch has few enough rows to be read as
+  one *block*. At each level, only some of the large stretches are divided further, and they are weighted to represent
+  the skipped ones. For example, if one in four is divided, each row found in it counts as four.
+
+A *colocated* table shares its key range with other tables, whose rows are filtered out.
 
 Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """
@@ -69,7 +75,7 @@ class _Stretch(NamedTuple):
     end: bytes
     weight: float
     head: list[Pair]
-    """Its first rows: all of them, or one more than the block size."""
+    """The first rows of the range, up to one more than the block size. The extra row shows that it must be divided."""
     following: Pair | None
 
 
@@ -192,7 +198,7 @@ class Sampler:
         halves: list[_Stretch] = []
         for (stretch, divided, (_, end)), head in zip(plans, heads, strict=True):
             if divided:
-                cut = head[0][0]  # `start` may extend a full key, whose row would then be in neither half
+                cut = head[0][0]  # cut at a real key: the midpoint may extend a full key, whose row would be lost
                 left = stretch.head[: bisect_left(stretch.head, (cut,))]
                 halves.append(_Stretch(stretch.start, cut, stretch.weight, left, head[0]))
             if head:
