@@ -165,7 +165,10 @@ class Operations:
         return await self._calls.to_controller(SCATTER, (database, schema, table))
 
     def leader_of(self, shard: ShardId) -> NodeId | None:
-        """The leader of a shard, as the controller knows it. Raises QueryError 42704, ConsensusError."""
+        """The leader of a shard: this node if it leads it, or else as the controller knows it.
+
+        Raises QueryError 42704, ConsensusError.
+        """
         here = self._host.find(shard)
         if here is not None and here.led_term:
             return self._host.node

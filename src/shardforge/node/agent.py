@@ -71,7 +71,7 @@ class NodeAgent:
         live: LiveConfig,
     ) -> None:
         self.version = version = directory.version
-        """The version state, which changes only after the change is durable."""
+        """The cluster version as this node knows it. It changes only after the new value is durable."""
         self.gate = services.host.gate
         self.timekeeper = services.timekeeper
         self._live = live
@@ -127,7 +127,8 @@ class NodeAgent:
         """Poll a node on behalf of the controller, and return its report. Raises DatabaseError.
 
         Afterwards the polled node has this node's address book, unless its own was newer. `last` is the polled node's
-        previous report. With it, an unchanged book and unchanged shard reports are not sent again.
+        previous report. It keeps the poll small: the book is omitted if the node already has it, and the node omits the
+        reports of its data shards if they have not changed.
         """
         book = self.book
         if last is not None and last.book == book.age:
@@ -307,7 +308,8 @@ class NodeAgent:
             directory.shards.pop(shard, None)
             return
         if not ended:
-            # Do this first, or a founder without shards would found the cluster again, empty, at its next start.
+            # Do this first. Otherwise the node that created the cluster, once it has no shards left, would create a
+            # new, empty cluster at its next start.
             await self._blocking.run(directory.found_no_more)
         if damage is None:
             await self._blocking.run(lambda: directory.remove_shard(shard))

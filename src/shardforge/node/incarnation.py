@@ -62,7 +62,11 @@ def _statements(instance: Instance) -> int:
 def _columnar(
     instance: Instance, config: ColumnsConfig, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
 ) -> ColumnarQueries:
-    """Build the service for large queries. It loads and copies nothing until there is a large table."""
+    """Build the service that runs large queries on a columnar copy of the tables.
+
+    A machine's first process owns the copy, and its other processes share it. Nothing is loaded or copied until there
+    is a large table.
+    """
     catalog, clock, spill = instance.catalog, instance.clock, instance.spill
     if machine is not None:
         return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)

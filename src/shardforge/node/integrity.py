@@ -1,7 +1,8 @@
-"""Runs `cluster verify --constraints` on the node that received it, while the command polls for findings.
+"""Implements the server side of `cluster verify --constraints`, which checks stored rows against their constraints.
 
-A check may take hours and holds a snapshot, so it cancels itself when it is no longer polled. It sends only ordinary
-reads to other nodes, which the previous release also supports.
+The command starts a check on the node that it is connected to, and then polls for findings. A check may take hours and
+holds a snapshot, so it cancels itself when it is no longer polled. It sends only ordinary reads to other nodes, so it
+also works while they run the previous release.
 """
 
 from __future__ import annotations

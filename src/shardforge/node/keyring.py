@@ -1,8 +1,9 @@
 """Holds a node's copy of the cluster key, the shared secret with which members authenticate to each other.
 
-Every node persists the key that the controller (the meta shard's leader) sends it. The controller runs `distribute`: it
-reads the key from the meta shard, sends it to every member, and then stores the key's next step, until no step is left.
-`cluster.key` defines the steps, which make a new key required or rotate an existing one.
+Introducing or rotating the key takes several *steps*, which `cluster.key` defines, so that members can still
+authenticate to each other during the change. The controller (the meta shard's leader) drives them in `distribute`: it
+reads the key from the meta shard, sends it to every member, stores the next step, and repeats until no step is left.
+Every node persists the key that it receives.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class Keyring:
         self.awaited: list[NodeId] = []
         """The members to which distributing the key keeps failing."""
         self.changed = asyncio.Event()
-        """Set this to trigger the controller's job."""
+        """Set this to make the controller run `distribute` again."""
         self._calls = calls
         self._keep = keep
         self.new_secret = new_secret

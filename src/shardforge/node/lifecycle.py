@@ -54,13 +54,16 @@ from shardforge.txn.store import Store
 
 BACKOFF: Final = (1.0, 1.0)
 TICK_SECONDS: Final = 0.5
-"""The interval between checks of the roster lease. Timeouts count ticks, so a pause of this process counts once."""
+"""The interval between checks of the roster lease.
+
+Timeouts count these ticks instead of elapsed time, so even a long pause of this process counts as only one tick.
+"""
 STANDBY_TICKS: Final = 2
 """After this many ticks without a lease, new clients get stale reads."""
 CUT_OFF_TICKS: Final = 14
 """After this many ticks without a lease, the sessions are ended so that their clients move to another node."""
 FAILOVER_ROUND_TRIPS: Final = 50
-"""The number of network round trips that is added to `CUT_OFF_TICKS`.
+"""The wait of `CUT_OFF_TICKS` is extended by the duration of this many network round trips.
 
 Distant nodes need longer for a failover: their votes often split, and each further election is slower.
 """
@@ -148,7 +151,7 @@ class Lifecycle:
         return None if self._supervisor is None else self._supervisor.controller
 
     def follower_activity(self, record: Record) -> Activity:
-        """The current activity of a standby cluster's follower."""
+        """The current activity of the job with which a standby cluster applies its primary's backups."""
         return Activity() if self._follower is None else self._follower.activity(record)
 
     def backup_status(self) -> dict[str, Any] | None:
@@ -221,7 +224,7 @@ class Lifecycle:
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:
             self._links.note_end(self.services.oracle.roster.incarnation_at(self._host.node))
-            self.stale_reads.stand_by()  # in case it loses its other links too
+            self.stale_reads.stand_by()  # prepare stale reads, in case it loses its other links too
             await self._links.changed.wait(TICK_SECONDS)
         self._links.note_end(0)
 

@@ -76,7 +76,10 @@ class LinkWatch:
         self._progress: dict[NodeId, int] = {}
         """`Network.progress` of each other node, at the end of the last round."""
         self._decided_by: tuple[int, Verdict, Connectivity, frozenset[NodeId]] | None = None
-        """The meta shard's term, the verdict, the links and the badly linked nodes at this node's last decision."""
+        """The inputs of this node's last decision, which is recomputed only when one of them changes.
+
+        They are the meta shard's term, the previous verdict, the links and the badly linked nodes.
+        """
         self._further_probes = 0
         self._tasks = Tasks()
         self._calls.answer(PROBE, self._on_probe)

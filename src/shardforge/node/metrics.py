@@ -55,7 +55,7 @@ class Elections:
 
     def __init__(self, host: Host) -> None:
         self.started = 0
-        """How often a local replica stopped following and started a campaign."""
+        """How often a local Raft follower started an election campaign."""
         self.won = 0
         self.leader_changes = 0
         """How often a local replica learned of a different leader."""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _MINUTE_NS: Final = 60 * 10**9
 _COLLECT_AFTER_SECONDS: Final = 0.5
-"""The delay before collecting samples, by which time the other processes have read their counters too."""
+"""The delay between sampling this process and collecting all samples, so that the others have sampled too."""
 AUTO_OFFSET: Final = 3000
 PORT_MAX: Final = 65535
 

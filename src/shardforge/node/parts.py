@@ -59,7 +59,10 @@ from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
 from shardforge.txn.store import Store
 
 ROLES_SECONDS: Final = 4.0
-"""How long a command waits for a starting node to load the roles. It is below the commands' own timeout."""
+"""How long an operator's command waits for a starting node to load the SQL roles.
+
+It is below the commands' own timeout.
+"""
 FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
     *(SPLIT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
@@ -193,7 +196,7 @@ class Parts:
             local.network.defer_trust(method.name, partial(self._sessions.await_roles, ROLES_SECONDS))
 
     async def _await_roles_for_status(self) -> None:
-        """Wait for the roles only if there is a controller. Without a majority they cannot be loaded."""
+        """Wait for the SQL roles to load, but only if there is a controller: without a majority they cannot load."""
         if self.peering.controller_node() is not None:
             with suppress(ConsensusError):
                 await self._sessions.await_roles(ROLES_SECONDS / 2)
@@ -221,7 +224,7 @@ class Parts:
     def _audited(
         self, method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
-        """Run a command that was sent without a role, and record it in the audit log."""
+        """Run an operator's command that was sent without a SQL role, and record it in the audit log."""
         audit, details = self._sessions.audit, {"standing": standing.name.lower()}
         if standing is TrustLevel.UNKNOWN:
             return audit.refused_operation(method, Origin(*address), details, work)

@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 def cluster_of(node: Node) -> Cluster:
-    """Bind those calls to a node. They return the same results that other nodes and the command line get."""
+    """Bind the status, join, leave, metrics and operator calls to a node.
+
+    They return the same results that other nodes and the command line get.
+    """
 
     async def status() -> dict[str, Any]:
         return await node.operations.status()

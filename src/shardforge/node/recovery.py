@@ -66,7 +66,7 @@ HINT: Final = "Restore a backup, or name more data directories with --from."
 CUT_US_MAX: Final = 60_000_000
 """The longest span of commits that a cut may discard: one minute.
 
-The limit is needed because a node that no longer holds all shards may have a much older recovery point.
+Only a node that holds all shards advances its recovery point, so the point of any other node may be much older.
 """
 LOG_LOST: Final = "a part of its log is lost, so only its data files count"
 
@@ -312,7 +312,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     """Turn the first directory into a single-node cluster with the surveyed shards. Blocks. Raises StorageError."""
     home = survey.directory
     node = NodeId(home.node.node_id)
-    # The meta shard may have lost the last timestamp window, from which other shards already have commits.
+    # The new cluster's timestamps must exceed every surviving commit. The meta shard alone cannot ensure that: it may
+    # have lost its last reservation of timestamps (`Window`), which commits in other shards have used.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
     if survey.point is not None:
@@ -332,7 +333,7 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     for shard in survey.missing:
         if home.files.exists(home.shard(shard.id).path):
             home.put_aside(shard.id, "no replica of the shard was intact")
-        if not survey.is_split_again(shard.id):  # a split would adopt an empty child and drop the rows
+        if not survey.is_split_again(shard.id):  # replaying the split would adopt an empty child, losing rows
             home.create_shard(metadata_of(replace(shard, voters=())))  # an empty member would count as damaged
             with opened(home, shard, config) as (engine, log):
                 found(engine, log, (node,))

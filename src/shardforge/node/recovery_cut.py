@@ -39,7 +39,7 @@ from shardforge.txn.shards.shardmap import SHARDS_START
 
 KEYS_A_BATCH: Final = 10_000
 _OF_THE_CLUSTER: Final = (KEY_ROW, VERSION_ROW, MEMBERS_START, SHARDS_START, NEXT_ID, TIMELINE_PREFIX)
-"""These rows describe files and nodes, which are not rolled back."""
+"""The key prefixes of rows that describe files and nodes. The cut keeps them, as it does not undo those either."""
 _COUNTERS: Final = (SEQUENCE_PREFIX, OID_COUNTER)
 """Counters are not rolled back, as after a transaction rollback, because clients or files may hold their values."""
 _DERIVED: Final = ("columns", "vectors")
@@ -81,7 +81,10 @@ def cut(engine: Engine, log: ShardLog, timestamp: Timestamp) -> None:
 
 
 def _later_keys(engine: Engine, timestamp: Timestamp) -> Iterator[bytes]:
-    """Yield the engine keys of later versions and commit records. An intent without a record is aborted (rule R5)."""
+    """Yield the engine keys of the row versions and commit records that are later than the timestamp.
+
+    Intents can stay, because an intent without a commit record counts as aborted (rule R5).
+    """
     for key, _ in Outline(engine).scan(*mvcc.versions_of(KEY_SPACE_START, KEY_SPACE_END)):
         if not mvcc.seen_by(key, timestamp) and not _outlasts_cut(key):
             yield key

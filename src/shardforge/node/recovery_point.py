@@ -39,9 +39,9 @@ class RecoveryPoint(msgspec.Struct, frozen=True, array_like=True):
     entries: dict[ShardId, tuple[int, int]]
     """The term and the index of the entry that each shard needs."""
     is_binding: bool = False
-    """Whether a recovery has started to cut at this point.
+    """Whether a recovery has started to remove the commits after this point.
 
-    A rerun must reuse it, since the replicas may look complete.
+    A rerun must finish with the same point, even if the partly recovered replicas now seem to need no cut.
     """
 
 

@@ -60,7 +60,7 @@ class Reloader:
         self._reading: list[Stamps] = []
         """The fingerprints of the files that threads are still reading.
 
-        A read may hang forever, so it is not repeated.
+        A read may hang forever, so polling starts no second read of the same files.
         """
         self._turn = asyncio.Lock()
         """Serializes reloads, so that a slow read cannot overwrite the result of a later one."""
@@ -145,7 +145,7 @@ class Reloader:
         return True
 
     async def _usable(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
-        """Read the certificates, and reject them if they are worse than those in use. Raises DatabaseError."""
+        """Read the certificates. Raises DatabaseError, also if they have a problem while those in use have none."""
         certificates = await self._read_certificates(security, stamps)
         problem = self._problem(certificates)
         if problem and not self._problem(self.certificates):

@@ -35,7 +35,7 @@ from shardforge.versions import OLDEST, Age
 STATUS = Method("status", bytes, bytes)
 """Requests the status document, as JSON. Callers that are not members can use it too."""
 UPKEEP_RATE = 10.0
-"""An upper bound on the requests per second that a shard gets from nodes that poll for closed timestamps."""
+"""An upper bound on the requests per second that a shard gets from the background polling of `stale_reads`."""
 
 
 class ShardReport(msgspec.Struct, frozen=True, array_like=True):
@@ -88,13 +88,14 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The `AddressBook.age` of the node's copy of the address book."""
     holds_version: bool = False
     pinned_at: Age = (0, 0)
-    """The age of the address book for which the node durably pinned its data directory (see `VersionState`)."""
+    """The age of the address book for which the node *pinned* its data directory (see `VersionState`).
+
+    Pinning durably prepares the directory for a new cluster version, so that older releases refuse to open it.
+    """
     shard_room: int | None = None
     """How many more replicas fit in its open file limit. None if there is no limit or the node does not report it."""
     edition: int = 0
-    """Identifies the data shards' reports while those shards sleep, and changes when the reports do. 0 if any
-    is awake.
-    """
+    """A version number of the data shards' reports, which changes when they do. 0 while any data shard is awake."""
     name: str = ""
     is_exposed: bool = False
     """Whether it listens beyond loopback, which its address may not reveal."""
@@ -139,7 +140,7 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     term: int = 0
     """The term in which the controller leads the meta shard. A book of an older term is out of date."""
     machines: dict[NodeId, NodeId] = {}
-    """Maps each further process of a machine to the machine's first process."""
+    """For machines that run several processes: maps each of the other processes to the machine's first one."""
     machines_ever: int = 0
     cluster_version: int = OLDEST
     proposed_version: int = 0
@@ -224,8 +225,8 @@ class Reporter:
         slumber, uses = self._host.slumber, self._meter.shards
         replicas, asleep = self._host.replicas, self._host.sleep.led_since_us
         if len(replicas) >= MANY_REPLICAS:
-            # Reads count as load but wake no group. Ignore background polls, which in sum would look like unsteady
-            # load.
+            # A sleeping shard can still serve reads, which count as load. Ignore rates as low as those of background
+            # polling, which over many shards would look like unsteady load.
             uses = {n: UNUSED if n in asleep and use.rate < UPKEEP_RATE else use for n, use in uses.items()}
             uses.pop(META_SHARD, None)
             if any(uses.get(shard) is not UNUSED for shard in asleep):

@@ -1,8 +1,8 @@
 """Answers the questions of a rolling restart: whether this machine has caught up, and whether it may stop.
 
-Each check fetches the cluster's status twice, `CATCH_UP_SECONDS` apart, and `cluster.safety` decides from the two
-documents. A check for stopping also asks every other machine whether it is about to stop. Nothing here runs except on
-request.
+The HTTP health probe asks the first, and an operator asks the second before stopping a machine. Each check fetches the
+cluster's status twice, `CATCH_UP_SECONDS` apart, and `cluster.safety` decides from the two documents. A check for
+stopping also asks every other machine whether it is about to stop. Nothing here runs except on request.
 
 Invariant: two machines never have permission to stop at the same time. Each announces its intent to stop before it asks
 the others, so of any two, at least one sees the other. The controller holds no state for this.
@@ -125,7 +125,8 @@ class Safety:
 
     async def _why_needed_since(self, before: Mapping[str, Any]) -> str:
         stopping = await self._stopping_machines()
-        # The order matters: a machine that has restarted reports that it is not stopping, but is then seen to lag.
+        # Fetch the status last. A machine that has just restarted reports that it is not stopping, but the later status
+        # shows that it lags.
         return Outlook(before, await self._document()).why_needed(self._machine, stopping)
 
     def _go_between(self) -> NodeId | None:

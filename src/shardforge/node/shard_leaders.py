@@ -2,10 +2,11 @@
 
 It contains both the calling side, which runs on the controller (the meta shard's leader), and the handlers, which run
 on the shard's leader. The controller acts on reports that may be out of date, so each handler rechecks that the request
-is safe. A replica is *quarantined* if its rows may be wrong, and its leader then refuses changes.
+is safe. A replica is *quarantined* if its rows may be wrong, and a quarantined leader refuses changes.
 
-`controller.shard_map` drives splits and merges. Every attempt has a fencing number, which it first sets in the shard
-with an `ORDER` of `BeginMerge`. An `ORDER` makes the leader commit one command in the shard's log.
+`controller.shard_map` drives splits and merges. The `ORDER` request makes a leader commit one command in its shard's
+log. Each attempt, even at a split, first commits `BeginMerge` with a fencing number, so that the shard rejects the
+commands of earlier attempts.
 
 - Split: `SURVEY` (by size) or `FORECAST` (by load) chooses the key, and `CUT` commits the `Split`.
 - Merge: `COPY` reads a page of the right shard, and `ABSORB` stores it in the left one, where it is not visible yet.

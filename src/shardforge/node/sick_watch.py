@@ -31,7 +31,10 @@ from shardforge.shard.services import ShardServices
 NAP_SECONDS: Final = (0.03, 0.22)
 LATE_MS: Final = 10
 SHORTER: Final = 5
-"""Naps are this many times shorter for a second after a late one, because any work during a nap masks a pause."""
+"""After a nap has ended late, naps are this many times shorter for one second.
+
+Any work that the process does during a nap can mask a pause.
+"""
 GOLDEN_RATIO: Final = 0.618034
 """Varies the nap length. Equal naps could run in phase with a CPU quota, and never observe its throttling."""
 

@@ -122,7 +122,10 @@ class StaleReads:
             pause = self._host.pause(IDLE_SECONDS)
 
     def _unread_state(self) -> object:
-        """A value that stays the same while there are no readers and a newer timestamp would show the same rows."""
+        """Return a value that changes when the data does, so that polls can be skipped while it stays the same.
+
+        Returns None, which forces a poll, if there are readers or a data shard is awake.
+        """
         meta, slumber = self._host.find_meta(), self._host.slumber
         read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
         return None if read or meta is None or slumber is None else (slumber, meta.machine.applied)

@@ -1,7 +1,8 @@
 """Handles the `shardforge standby` commands, and reports a standby cluster's status and metrics.
 
-A standby cluster applies the commits of a primary cluster from a source that it follows. Its *record* is a row that
-holds that source and its progress. This module only receives the commands, and `Roles` executes them.
+A standby cluster keeps a copy of a primary cluster by applying the primary's backups. The *standby record* is a stored
+row that holds the source of those backups and the progress. This module only receives the commands (follow, promote,
+demote and so on), and `Roles` executes them.
 """
 
 from __future__ import annotations
@@ -121,10 +122,10 @@ class StandbyOperations:
 
 
 def _halfway(promoted: Entry | None) -> Record:
-    """Build a placeholder record for a standby that has no stored record.
+    """Build a placeholder for the status of a standby that has no stored standby record.
 
-    That means that a command is between two of its steps. The placeholder's error names the command to rerun, which
-    only an operator can do.
+    The row is missing only while a `promote` or `follow` command is unfinished. The placeholder's error tells the
+    operator which command to rerun.
     """
     last = None if promoted is None else record_in(promoted[1])
     if last is None or last == CALLED_OFF:

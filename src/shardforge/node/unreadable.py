@@ -1,4 +1,8 @@
-"""Reports which rows are lost when corrupt files have no other copy, by scanning each table past the corruption."""
+"""Logs which rows are lost when a shard's files are corrupt and no other replica can repair them.
+
+A background job counts the rows of every table with `shardforge.skip_damaged` on. Each scan then skips the unreadable
+ranges and emits a notice for each, and the job logs these notices for the operator.
+"""
 
 from __future__ import annotations
 

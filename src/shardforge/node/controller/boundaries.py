@@ -1,9 +1,10 @@
-"""Checks that a shard boundary does not extend a key.
+"""Checks that an operator's split key does not separate a row's key from its stored versions.
 
-A key's versions are stored under the key plus a suffix. A boundary that consists of a whole key followed by more bytes
-would put the key in one shard and its versions in the next, and the row would be lost. This also applies to keys that
-are inserted later. Automatically chosen boundaries are safe, because they are prefixes of real keys
-(`cluster.splitpoint`) and no key is a prefix of another. A boundary from an operator must pass `check_boundary`.
+A key's versions are stored under the key plus a suffix. Suppose that a shard boundary *extends* the key K, that is, it
+consists of K followed by more bytes. K then belongs to the left shard, but its versions can sort into the right one,
+and the row would be lost. This also applies to keys that are inserted later. Automatically chosen boundaries are safe,
+because they are prefixes of real keys (`cluster.splitpoint`) and no key is a prefix of another. A boundary from an
+operator must pass `check_boundary`.
 """
 
 from __future__ import annotations

@@ -38,12 +38,12 @@ from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Outline, Snapshot
 
 TAKE_SECONDS = 240.0
-"""The timeout of a digest, per gigabyte or part of one."""
+"""The timeout for computing a replica's digest, per gigabyte of its size, rounded up."""
 REFUSED_PAUSE_SECONDS = 0.05
 ARRIVE_SECONDS = 20.0
 """How long a member may take to apply the entry."""
 AHEAD = (4, 32, 256, 2048)
-"""How far ahead of the log the index is, in each attempt."""
+"""How many entries past the end of the leader's log the snapshot index is, in each successive attempt."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -133,7 +133,7 @@ class Verification:
         return await self._calls.to(leader, COMPARE, shard)
 
     async def _led(self, shard: ShardId) -> dict[str, Any]:
-        """Compare the replicas of a shard that this node leads, and report any keys that its boundaries extend."""
+        """Compare the replicas of a shard that this node leads. Also report its unsafe boundaries (`boundaries`)."""
         replica = self._host.find(shard)
         if replica is None or not replica.led_term:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")

@@ -1,8 +1,8 @@
 """Computes the digest of a replica's state for `consistency_check`.
 
-For a large replica, a worker reads the blocks of a checkpoint. For a small one, a thread reads the key-value pairs,
-which gives the same digest. The thread is also the fallback if the worker fails, so that the replica's own engine
-encounters any corruption and gets repaired.
+For a large replica, a worker process reads the blocks of a storage engine checkpoint. For a small one, a thread reads
+the key-value pairs, which gives the same digest. The thread is also the fallback if the worker fails. It reads through
+the replica's own engine, so if corruption caused the failure, the replica detects it and gets repaired.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from shardforge.storage.files import off_loop
 STRETCH_BYTES = 1 << 20
 """The bytes that one call on a thread digests."""
 PAUSE_SECONDS_MAX = 0.4
-"""The longest that applying is paused for a checkpoint. After that it resumes, and a thread digests the snapshot."""
+"""The longest that a replica stops applying log entries while its checkpoint is created.
+
+After that it resumes, and a thread digests the snapshot.
+"""
 FLUSHES_MAX = 3
 UNFLUSHED_BYTES = 1 << 20
 """The amount of unflushed data that a checkpoint can write quickly."""

@@ -168,7 +168,7 @@ class ClusterController:
 
     def _on_change(self, _replica: Replica) -> None:
         if self._host.disk.full and not self._authority.full and self._host.alone:
-            self._look_for_room(self.shards())  # immediately: clients of rejected writes ask for the reason
+            self._look_for_room(self.shards())  # at once: rejected writers will ask for the reason
         self.wake()
 
     def wake(self) -> None:
@@ -193,7 +193,7 @@ class ClusterController:
         """Load the members. If none are stored yet, store the `founders`. Raises DatabaseError."""
         await self.map.load()
         self.members, stored = await self._rows.load()
-        self._raiser.version = max(stored, self._peering.gate.version)  # a new or a salvaged meta shard lacks the row
+        self._raiser.version = max(stored, self._peering.gate.version)  # a new or recovered meta shard lacks it
         now_us = self._clock.wall_us()
         # Store them together: a node missing from the address book is not contacted, so cannot acknowledge later rows.
         first = [
@@ -483,7 +483,7 @@ class ClusterController:
         pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard from all nodes yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
-        due |= len(shards) == 2  # a sole data shard follows the controller immediately
+        due |= len(shards) == 2  # the only data shard moves to the controller's node at once
         balancing = whole and due and not self._troubles.links  # or data would move during a cut, and back after it
         if balancing:
             self._balanced_at = now

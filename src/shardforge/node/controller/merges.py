@@ -57,7 +57,7 @@ class ShardMerger:
         return {node: space for node, space in (spaces | {self._host.node: self._host.space}).items() if space.total}
 
     def _is_needed(self, shard: ShardId) -> bool:
-        """Whether a shard lacks a replica, has a corrupt one, or is on a disk that is low on space."""
+        """Whether a merge should give way: the shard lacks a replica, has a corrupt one, or is low on disk space."""
         controller, disks = self._controller, self.disks()
         sight = controller.sight_of(shard)
         is_whole = controller.view().is_fully_placed(sight.state)

@@ -29,7 +29,7 @@ class ShardOverview(NamedTuple):
     """Whether a membership change cannot be proposed now, because one is in progress or there is no leader."""
     tidying: bool = False
     measured: ShardUse | None = None
-    """The leader's latest measurement. The state has the smoothed load."""
+    """The load as the leader last measured it. `state` has the smoothed load."""
 
     @property
     def members(self) -> ConfState:

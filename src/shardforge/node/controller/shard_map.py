@@ -175,7 +175,7 @@ class ShardMap:
             new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}
             values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
             deleted = dict.fromkeys(map(shardmap.shard_key, gone))
-            self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # a failed commit may have applied
+            self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # the commit may fail yet apply
             await self._stored.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
             self.rows = {shard: row for shard, row in (self.rows | new).items() if shard not in gone}
 
@@ -235,7 +235,10 @@ class ShardMap:
             await self._clock.sleep(RETRY_SECONDS / 5)
 
     def _routes(self, shard: ShardDescriptor) -> bool:
-        """Whether this node's router has learned of a split or merge, which the requester expects to see."""
+        """Whether this node's router has learned of a finished split or merge.
+
+        The operation waits briefly for that, because its requester expects to see the result.
+        """
         return self.whole and self._client.router.shard_of(shard.span.start).descriptor.span == shard.span
 
     async def _settle(self, row: ShardRow) -> bool:
@@ -285,7 +288,8 @@ class ShardMap:
     async def merge(self, left: ShardId, is_needed: Callable[[ShardId], bool] = lambda _: False) -> ShardId:
         """Merge the following shard into `left`, and return its id. Raises QueryError 42704, 0A000, 55000.
 
-        `is_needed` returns whether a shard is waiting for a repair or for disk space. No replica moves during a merge.
+        `is_needed` returns whether a shard is waiting for a repair or for disk space. A long merge is then aborted,
+        because the shard's replicas cannot move while the merge runs.
         """
         if left == META_SHARD:
             raise QueryError("the meta shard is never merged", "0A000")

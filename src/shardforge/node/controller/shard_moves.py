@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
 
 SERIES_SECONDS = 10.0
-"""Transfers to one node within this interval of each other share an event, since a returning node gets hundreds."""
+"""Leadership transfers to one node that are at most this far apart share one entry in the event log.
+
+A node that returns to the cluster can receive hundreds of them.
+"""
 
 log = logging.getLogger("shardforge.cluster")
 

@@ -1,11 +1,13 @@
-"""Splits shards that are too large or too busy.
+"""Splits shards that are too large or too busy. It runs as a periodic job of the controller.
 
-A shard that exceeds the `cluster.size_limit` is split at the midpoint of its bytes. One that stays overloaded
+A shard that exceeds the `cluster.size_limit` is split at the midpoint of its bytes. A shard that stays overloaded
 (`cluster.work`) is split if the predicted gain is high enough (`cluster.forecast`). `shard_map` executes the split.
 
-A restore announces its rows in advance, so their shard is split while it is still empty and no file has to be
-rewritten. Every node that holds the parent shard also gets the child, so a split requires that all of them are below
-their open file limit.
+A restore from a backup announces the keys and sizes that it is about to write, so the receiving shard is split while it
+is still empty and no file has to be rewritten.
+
+Every node that holds the parent shard also gets the child, so a split requires that all of those nodes are below their
+open file limit.
 """
 
 from __future__ import annotations
@@ -72,8 +74,9 @@ class ShardSplitter:
         """The number of rounds for which each shard has been overloaded."""
         self._rests: dict[ShardId, float] = {}
         self._futile: dict[ShardId, int] = {}
-        """The size of each shard when a survey led to no split, because it holds a single row or mostly
-        deleted data.
+        """For each shard that a survey could not split, its size at that time.
+
+        Such a shard holds a single row, or mostly deleted data.
         """
         self._ahead_not_before = 0.0
         self._limits, self._lowest_limit = LowestLimit(), _ANY_SIZE
@@ -121,7 +124,8 @@ class ShardSplitter:
         return min(limit, controller.config.sharding.max_shard_size)
 
     def merging_limit(self) -> int:
-        """Return the split threshold that merges compare with: the lower of the current one and its recent minimum.
+        """Return the size limit that merges compare with: the lower of the current split threshold and its recent
+        minimum.
 
         The minimum ignores `sharding.max_shard_size`, so raising that setting takes effect immediately.
         """

@@ -33,7 +33,7 @@ class Founders(NamedTuple):
     addresses: Mapping[NodeId, str]
     observers: Collection[NodeId] = ()
     machines: Mapping[NodeId, NodeId] = {}
-    """Maps each further process of a machine to the machine's first process."""
+    """For machines that run several processes: maps each of the other processes to the machine's first one."""
 
 
 class Supervisor:

@@ -30,7 +30,7 @@ class Troubles(NamedTuple):
         return frozenset(node for node, one in slow.items() if one.milliseconds > 1000 * seconds)
 
     def for_placement(self, sight: LivenessSnapshot, down_after: float) -> LivenessSnapshot:
-        """Treat a node whose disk has hung for `down_after` as down, because it stores no more than a dead one."""
+        """Treat a node whose disk has hung for `down_after` seconds as down, because it cannot persist anything."""
         hung = self.slow_disks(down_after)
         return LivenessSnapshot(sight.alive - hung, sight.silent | hung, sight.down | hung)
 
@@ -39,6 +39,6 @@ class Troubles(NamedTuple):
         news = in_words({link: cut for link, cut in self.links.items() if cut and not before.links.get(link)})
         if before.links and not self.links:
             news.append("no link between running nodes is cut any more")
-        causes = {node: one.cause for node, one in before.sick.items()}  # at first, loss may look like latency
+        causes = {node: one.cause for node, one in before.sick.items()}  # packet loss may first look like latency
         news += [f"node {node} {one.verdict}" for node, one in self.sick.items() if one.cause != causes.get(node)]
         return news + [f"node {node} is not sick any more" for node in before.ailing if node not in self.ailing]

@@ -121,7 +121,7 @@ class AddressAnnouncer:
         announced = unpack(body, Announcement)
         known = dict(self._peering.book.nodes).get(announced.node)
         if known is not None and known != announced.address and not self._network.is_clear(announced.node):
-            # Use the new address until it is in the member's row, and so in every address book.
+            # Dial the new address already. It reaches the address books only once the controller has stored it.
             self._network.set_address(announced.node, announced.address)
         controller_node = self._peering.controller_node()
         if controller_node is not None and controller_node != self._node and not announced.passed_on:

@@ -97,7 +97,10 @@ class AdmissionService:
         return pack(admission)
 
     def _is_closed_here(self, request: JoinRequest) -> bool:
-        """Whether this node's configuration or address book requires authentication. If not, the caller is local."""
+        """Whether this node's configuration or address book makes joining require authentication.
+
+        False implies that all nodes, including the joining one, are on loopback.
+        """
         addresses = (request.address, *(address for _, address in self._peering.book.nodes))
         is_local = not is_exposed(self._sessions.config.cluster) and not beyond_loopback(addresses)
         # The access rules are unknown until this node has a SQL instance.

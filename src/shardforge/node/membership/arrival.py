@@ -1,11 +1,12 @@
 """Decides at startup whether a node is already a member, joins, waits for an invitation, or founds a cluster.
 
 A node with an identity on its disk keeps it. An empty node waits for an invitation if it is configured to. Otherwise it
-probes its *seeds*, the configured addresses of other nodes, and joins their cluster or founds one (`discovery`).
+probes its *seeds*, the configured addresses of other nodes, and joins their cluster or founds a new one (`discovery`).
 
-A node whose disk is empty, or records it as the only voter, would serve on its own. That is wrong if the disk was wiped
-or is an old copy. Such a node therefore first listens for members that dial its address, which they do twice per second
-while a node is missing, and joins their cluster instead.
+A node would start serving alone if it has an empty disk and no seeds, or if its disk lists it as the only voter. That
+is wrong if it really belongs to a larger cluster, and its disk was wiped or restored from an old copy. Members dial a
+missing node twice per second, so such a node first listens for their calls. If any arrive, it joins that cluster
+instead.
 """
 
 from __future__ import annotations
@@ -75,7 +76,10 @@ class Arrival:
         return Presence(self._run, seeds, observer, *ids, members, claims.own, invited, claims.born_us)
 
     async def _on_who(self, standing: TrustLevel, _body: bytes) -> bytes:
-        """Describe this node. Only founders compare seed lists, so a member hides its list from unknown callers."""
+        """Describe this node to a caller of `WHO`.
+
+        Only nodes that have no cluster yet compare seed lists, so a member hides its list from unauthenticated callers.
+        """
         is_hidden = standing is TrustLevel.UNKNOWN and bool(self._network.cluster_id)
         return pack(self._presence([] if is_hidden else self._seeds))
 
@@ -153,7 +157,7 @@ class Arrival:
         return await self._join([member], invitation.node)
 
     async def _join(self, members: Sequence[str], wanted: int = 0) -> NodeIdentity:
-        if self._local.machine is None:  # a further process uses the key of its machine's first one
+        if self._local.machine is None:  # a machine's other processes use the key of its first one
             self._check_proof()
         await self._address.locate(members)
         return await self._local.join(members, self._address(), wanted)

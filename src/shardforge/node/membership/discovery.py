@@ -1,4 +1,9 @@
-"""Probes the seed addresses, and those of members that dial this node, to find a cluster (`cluster.founding`)."""
+"""Finds the cluster that a node with an empty disk should join.
+
+`arrival` supplies the addresses: the configured seeds, or those of members that have dialled this node. This module
+asks the process at each address to identify itself, and repeats that until `cluster.founding` can decide from the
+responses whether the node joins an existing cluster or founds a new one.
+"""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ class Founding(NamedTuple):
     """The cluster key, if all nodes hold it from the start."""
     observers: Collection[NodeId] = ()
     machines: Mapping[NodeId, NodeId] = {}
-    """Maps each further process of a machine to the machine's first process."""
+    """For machines that run several processes: maps each of the other processes to the machine's first one."""
     shards: Sequence[ShardDescriptor] = ()
     """The initial shards with their voters. If empty, the configured shards are created with all nodes as voters."""
     version: ClusterVersion = NEWEST

@@ -1,10 +1,12 @@
-"""Implements JoinCluster, with which a program adds a node: the node waits, and a member invites it.
+"""Implements the API call JoinCluster, with which a program adds a node to the cluster.
 
-An invitation only names the member through which to join. The node then requests admission like any other, and must
-authenticate in the same way.
+The new node is started with --await-join and waits. The program calls JoinCluster at any member, which sends an
+invitation to the node's address. The invitation only names the member through which to join. The node then requests
+admission like any other node, and must authenticate in the same way.
 
-Invariant: a member neither sends nor proves the key to the address that it was given, because an attacker could relay
-that proof. For the same reason, a node that has a key dials only the addresses in a signed invitation.
+Invariant: the inviting member neither sends the cluster key to that address nor proves that it knows the key, because
+an attacker there could relay the proof. For the same reason, a waiting node that has a key dials only the addresses in
+a signed invitation.
 """
 
 from __future__ import annotations

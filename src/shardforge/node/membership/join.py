@@ -44,7 +44,10 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     takes_key: bool = False
     """Whether its release supports cluster keys."""
     proven: bool = False
-    """Whether it has proved the key or presented a certificate. The member that receives the request sets this."""
+    """Whether it has proved that it knows the cluster key, or has presented a certificate.
+
+    The member that receives the request sets this.
+    """
     run: str = ""
     """The new node's random process id. The controller checks that `WHO` at `address` returns the same id."""
     name: str = ""
@@ -74,7 +77,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     cluster_name: str
     book: AddressBook
     key: ClusterKey = ClusterKey()
-    """The cluster key. The secret is omitted for a node that has proved it, except during a rotation."""
+    """The cluster key. The secret is omitted if the node has proved that it knows it, except during a rotation."""
 
 
 JOIN = Method("join", JoinRequest, Admission, 10.0)
@@ -110,7 +113,10 @@ def key_needed() -> NetworkError:
 
 
 async def _check_name(network: Endpoint, seed: str, expected: str) -> None:
-    """Check the cluster's name before joining. A controller of release 0.6 would admit the node, then wait for it."""
+    """Raise ConfigError if the seed's cluster has another name.
+
+    This must precede the join request, or a controller of release 0.6 would admit the node and then wait for it.
+    """
     try:
         found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
     except NetworkError as error:

@@ -33,7 +33,7 @@ class OwnAddress:
         return self._config.advertise_address or self._found or join_address(*self.listening)
 
     def note_listed(self, address: str) -> None:
-        """Record that the node has recognized itself at an address in `join`, now or when it joined."""
+        """Record that `address`, an entry of the `cluster.join` list, has turned out to be this node's own."""
         host, port = split_address(address)
         named = not host.replace(".", "").isdecimal() and ":" not in host
         if port == self.listening[1] and (named or is_wildcard(self.listening[0])):

@@ -1,8 +1,9 @@
-"""Reads and writes a node's claim record, and defines the error of a superseded node.
+"""Reads and writes the claim record, a file that keeps two copies of a data directory from acting as one node.
 
-A *claim* is a fencing number that increases each time a moved or copied data directory takes over a node id
-(`cluster.claims`). The process with the lower claim is then *superseded*. The record in the data directory holds this
-node's claim, the known claims of the other nodes, and where and with which files the node last ran.
+A *claim* is a fencing number for a node id. It increases each time a process with a moved or copied data directory
+takes the id over (`takeover`, `cluster.claims`). The process with the lower claim is then *superseded*, and stops with
+`SupersededError`. The record holds this node's claim, the known claims of the other nodes, and the address and file
+identity with which the node last ran, from which the next start detects a move or a copy.
 """
 
 from __future__ import annotations

@@ -1,16 +1,18 @@
-"""Exchanges the histories of the members' disks, and reacts to a rollback (docs/internals/rollbacks.md).
+"""Detects that a member's disk was rolled back, and limits the harm (docs/internals/rollbacks.md).
 
-A disk that is restored from a snapshot forgets votes and acknowledged entries. To detect that, each node persists and
-publishes a *history*: its recent *runs* (process lifetimes), each with a counter that grows while it writes. A change
-other than the counter is called *news*. `cluster.history` has the rules.
+A disk that is restored from a snapshot forgets Raft votes and acknowledged entries, which can lose commits. To detect
+that, each node persists a *history* and sends it to its peers. The history lists its recent *runs* (process lifetimes),
+each with a counter that grows while the node writes. For example, if a peer remembers counter 90 and the restarted node
+reports 70, the node's disk was rolled back. `cluster.history` has the rules.
 
-1. If a node's history lacks something that a peer remembers, its disk was rolled back. Raft messages to and from that
-   node are dropped until `takeover` has computed its *floors*: for each shard, an upper bound on what it may have voted
-   for or acknowledged.
-2. The node may vote before the rollback is detected. It therefore publishes its votes, as *ballots*, until all members
-   have seen its run.
-3. A replica whose log is longer than the one that such a ballot voted for stops, and publishes a *conflict*. The shard
-   is then *quarantined*, because it may have lost commits.
+1. After a detected rollback, Raft messages to and from that node are dropped until `takeover` has computed its
+   *floors*: for each shard, an upper bound on what it may have voted for or acknowledged.
+2. A restarted node may vote before its rollback is detected. It therefore adds its votes to its history, as *ballots*,
+   until all members have seen its new run.
+3. If a rolled-back node's ballot elected a log that lacks entries of some replica, that replica stops and publishes a
+   *conflict*. The shard is then *quarantined* (marked as possibly having lost commits).
+
+Any change of a history other than its counter is called *news*.
 
 Invariant: a peer reads all of this node's news before any later Raft message, because the news is prepended to every
 frame until the peer acknowledges it. A healthy node therefore never waits for the exchange.
@@ -75,7 +77,10 @@ class RollbackWatch:
         self._began = self._next_run()
         self._floored = self._own.floored
         self._appends = 0
-        """The number of log appends that the durable counter covers."""
+        """The node's count of log appends at the last save.
+
+        The run's counter grows only if there have been more since.
+        """
         self._voted: dict[ShardId, tuple[int, int]] = {}
         self._is_checked = False
         """Whether all members have seen this run, and none has detected a rollback."""
@@ -269,7 +274,10 @@ class RollbackWatch:
     # ---- conflicts -------------------------------------------------------------------------------
 
     def _on_change(self, replica: Replica) -> None:
-        """Quarantine a replica that has found a conflict. Once the loss is accepted, mark it for replacement."""
+        """Quarantine a replica that has found a conflict.
+
+        Once an operator accepts the loss, mark it for replacement.
+        """
         if not isinstance(error := replica.failure, ConflictError):
             return
         if all(one.shard != replica.id for one in self._own.conflicts):

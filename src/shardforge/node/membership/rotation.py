@@ -69,7 +69,7 @@ class KeyRotation:
         keyring, controller, store = self._keyring, self._controller(), self._store()
         if not self._peering.gate.allows(ROTATE_KEY.since):
             raise too_early("rotation of the cluster key", ROTATE_KEY.since)
-        if self._peering.controller_node() != self._node:  # after the gate: an older release lacks the method
+        if self._peering.controller_node() != self._node:  # checked second: an older release lacks the method
             return await self._peering.calls.to_controller(ROTATE_KEY, goal)
         if controller is None or store is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")

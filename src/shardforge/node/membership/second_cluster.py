@@ -1,8 +1,10 @@
 """Stops a node that has mistakenly founded a cluster at the address of another cluster's member.
 
-If a cluster's first node restarts with an empty disk while the other members are down, it cannot distinguish that from
-a first start. It discovers the mistake when they dial it, and then stops permanently and keeps its data. If the calls
-do not prove the mistake, a job fails for as long as they continue, so that they show up in the status.
+Suppose that a cluster's first node restarts with an empty disk while the other members are down. It cannot distinguish
+that from a first start, so it founds a second cluster. When the members return and dial it, it discovers the mistake,
+stops permanently and keeps its data. If their calls do not prove the mistake, for example because they are
+unauthenticated, the node keeps running. It then alerts the operator through a background job that fails, and so shows
+up in the status, for as long as the calls continue.
 
 Invariant: an unauthenticated caller can never stop a node.
 """
@@ -64,7 +66,7 @@ class ForeignCalls:
             return ""
         ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
         answers, _ = await survey(ask, believed)
-        # Only a book from the controller includes former machines in its count.
+        # `machines_ever` also counts machines that have left. It is set only in a book from the controller.
         is_alone = book.machines_ever == 1 and machine_count(book.members) <= 1
         for address, caller in sorted(answers.items()):
             is_mistake = is_second_cluster(caller, self._has_founded_here, network.claims.born_us, is_alone=is_alone)

@@ -87,7 +87,7 @@ class Claimant:
         """Whether this same process responds at the node's last address, which is then just an alias of its own."""
         self._silent_since = inf
         self._places: set[str] = set()
-        """The addresses that witnesses have reported."""
+        """Additional addresses to query, which witnesses have reported."""
         self._told: set[NodeId] = set()
         self._claims = claims = network.claims
         claims.own, claims.known, claims.born_us = record.claim, dict(record.known), self._record.born_us
@@ -238,7 +238,7 @@ class Claimant:
         self._rollbacks.note_start()
         with suppress(StorageError):  # the job retries
             await self._rollbacks.save()
-            await self._keep()  # a lone node has no histories, but must persist its founding
+            await self._keep()  # a single node saves no histories, but must persist that it founded the cluster
         job = Job("disk history", Lifetime.PROCESS, self._check_disk, self._rollbacks.until_due, backoff=(0.25, 1.0))
         _ = self._host.jobs.start(job, owner)
 
@@ -260,7 +260,10 @@ class Claimant:
             await self.stop_if(objection(self._node, self._claims.own, testimonies.values()))
 
     async def note_place(self) -> None:
-        """Persist this node's address for its next start. A lone node skips this, since a copy can confuse no peer."""
+        """Persist this node's address for its next start.
+
+        A single-node cluster skips this, because it has no peers that a copy of its directory could confuse.
+        """
         if len(self._peering.book.nodes) > 1:
             self._record = replace(self._record, address=self._peering.address(), files=self._files)
             try:

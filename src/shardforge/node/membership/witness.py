@@ -1,9 +1,9 @@
-"""Responds as a witness to a process that inquires about its own node id or takes it over (`cluster.claims`).
+"""Answers a process that asks whether it may use its node id, or that takes the id over (`takeover`).
 
 A process whose data directory was moved or copied consults the other members, its *witnesses*, before it acts as its
-node. For a plain inquiry, the witness checks whether a *rival* process still responds as that node. For a takeover, it
-persists the process's *claim*, a fencing number, and rejects lower claims from then on. On request, the response
-includes an *account* of the Raft progress of each local replica.
+node. If it only inquires, the witness checks whether a *rival* process still responds as that node. For a takeover, the
+witness persists the process's *claim*, a fencing number, and rejects lower claims from then on. On request, the
+response includes an *account* of the Raft progress of each local replica. `cluster.claims` has the rules.
 """
 
 from __future__ import annotations

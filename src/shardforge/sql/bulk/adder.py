@@ -1,8 +1,10 @@
-"""Ingests the output of loads, index builds and table rewrites. It is modeled on CockroachDB's `BulkAdder`.
+"""Moves a worker's output into the shards during a bulk load, an index build or a table rewrite.
 
-A worker buffers keys in any order. Each full buffer is called a *run*. The node passes each of the worker's progress
-reports to `Adder.add`, which has a full run sorted, checked for duplicate keys, written as files and ingested. At the
-end, `Adder.finish` checks for duplicates across all runs.
+The worker process buffers keys in any order. Each full buffer is called a *run*. The node passes each of the worker's
+progress reports to `Adder.add`. When a run is full, `add` has the worker sort it, check it for duplicate keys and write
+it as files, which the shards then ingest. At the end, `Adder.finish` checks for duplicates across all runs.
+
+The design follows CockroachDB's `BulkAdder`.
 """
 
 from __future__ import annotations

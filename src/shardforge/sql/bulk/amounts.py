@@ -1,4 +1,9 @@
-"""Estimates the rows and bytes in key spans. Each shard's leader takes a sample or consults its file metadata."""
+"""Estimates the rows and bytes in key spans without scanning them.
+
+The size functions and TRUNCATE use this, and so does DDL that must decide whether a table is large enough for a bulk
+worker. The spans are split by shard. Each shard's leader samples its data or consults its file metadata, and the
+results are summed. A session with stale reads uses this node's replicas instead.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,10 @@ def _parts[R: Routed](router: Router[R], spans: Sequence[Bounds]) -> dict[R, lis
 
 
 async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
-    """Sum the bytes of each account (table or index), with one call to each shard in the spans. Raises 57P03."""
+    """Return the stored bytes of each of `accounts`, which identify tables or indexes. Raises 57P03.
+
+    It makes one call to each shard in the spans.
+    """
     if coordinator.stale is not None:
         replicas = _parts(coordinator.stale.router, spans)
         found = [await stored_tally(checked(one, INFINITY).engine, one.descriptor, accounts) for one in replicas]

@@ -1,4 +1,9 @@
-"""The worker job for a restore: converts backup pages, which the node forwards undecoded, into sorted files."""
+"""The worker job for a restore: converts pages of backed-up rows into sorted files that the shards can ingest.
+
+The node forwards each page undecoded, which keeps that work off its event loop. `take` decodes the page and *renumbers*
+its rows: it replaces the ids of the backed-up tables and types by those of the restored ones. `write` then writes the
+rows as files. Very large rows are returned to the node instead, because the engine stores them in pieces.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,7 @@ class Restoring:
         return Renumbered(len(rows), (rows[0][0], rows[-1][0]), large)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Write the page's rows as versions at `timestamp`. No file crosses a boundary."""
+        """Write the page's rows as versions at `timestamp`, starting a new file at each key in `boundaries`."""
         rows, suffix = self._rows, mvcc.version_key(b"", timestamp)[1:]
         made = []
         for start, end in pairwise(sorted({0, len(rows), *(bisect_left(rows, (edge,)) for edge in boundaries)})):

@@ -1,7 +1,8 @@
-"""The worker job that validates a constraint on stored rows. It reads only the columns that the constraint uses.
+"""The worker job that validates a constraint on a large table's existing rows, as for ALTER TABLE ADD CONSTRAINT.
 
-The job never reports a violation itself. For each combination of values that it cannot prove valid, it sends one row to
-the node. The node checks these *suspects* as it checks the rows of a small table, so the errors are the same.
+It reads only the columns that the constraint uses, from checkpoints of the shards (`stored`). The job never reports a
+violation itself. For each combination of values that it cannot prove valid, it sends one row to the node. The node
+checks these *suspects* with the row-by-row code that it uses for small tables, so the errors are the same.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Checking:
         return Suspects(rows or [], done=rows is None)
 
     def close(self) -> None:
-        """Close the shard copies."""
+        """Close the shard checkpoints."""
         self._steps.close()
 
 
@@ -73,7 +74,10 @@ def _with_nulls(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[
 
 
 def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
-    """Yield the distinct keys that were not found. A key with a NULL references nothing, but may violate MATCH FULL."""
+    """Yield one row for each distinct foreign key value that was not found in the referenced index.
+
+    A value that contains a NULL references nothing, and is yielded only if it violates MATCH FULL.
+    """
     refers = request.refers
     assert refers is not None, "the constraint is a foreign key"
     firsts, _ = distinct(list(block.values()))

@@ -1,8 +1,8 @@
-"""Decides whether a bulk job runs in worker processes or row by row in the node. No other module makes this choice.
+"""Decides whether a bulk job, such as a COPY or an index build, runs in worker processes or row by row in the node.
 
-Both paths produce the same rows and the same errors. The caller states the size of its job, and whether a worker can
-compute it exactly. The choice ignores whether a worker process is already running, so the same script always runs the
-same code.
+A worker takes time to start, so only jobs above a size threshold use one. Both paths produce the same rows and the same
+errors. The caller states the size of its job, and whether a worker can compute it exactly. The choice ignores whether a
+worker process is already running, so the same script always runs the same code. No other module makes this choice.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ BACKUP_BYTES: Final = limits.declare(__name__, "BACKUP_BYTES", 2 << 20, small=51
 BACKUP_BYTES_IN_MEMORY: Final = 512
 """The threshold for an in-memory node, which starts no worker process."""
 SERIES_ROWS: Final = 1000
-"""The minimum rows of a table whose DDL counts towards a session's series of jobs, as when restoring a dump.
+"""The minimum rows of a table whose DDL counts towards a *series*: a session's DDL jobs in quick succession.
 
-The sizes in a series are summed and compared with `DDL_ROWS`, since one worker process can serve all its jobs.
+Restoring a dump, for example, builds indexes on many medium-sized tables. Once the rows of a series add up to
+`DDL_ROWS`, its jobs of at least this size go to workers too, since one worker process can serve them all.
 """
 _DDL: Final = ("index", "rewrite", "check")
 
@@ -61,9 +62,9 @@ class Chooser:
         return workers if is_chosen else None
 
     def threshold(self, kind: Kind) -> int:
-        """Return the minimum size of a job for workers.
+        """Return the minimum size at which a job goes to workers.
 
-        A caller need not measure beyond it, or prepare a smaller job.
+        A caller that measures its job can stop at this size, and need not prepare a smaller job for workers.
         """
         if self._workers is None or (setting := self._setting() or self._workers.setting) == "rows":
             return INFINITY

@@ -1,8 +1,9 @@
-"""The worker job that reads a table's stored rows for the columnar copy, and writes them as Arrow files.
+"""The worker job that reads a table's stored rows and writes them as Arrow files, to refresh its columnar copy.
 
-Each row has a *fingerprint*, a hash of its key and its version's timestamp. For a row that is no newer than the
-columnar copy, only the fingerprint is sent. The columnar copy can thus find out which of its rows still exist however
-far it has fallen behind, even after the versions that record the deletions have been garbage-collected.
+The *columnar copy* is a column-oriented cache of a large table that analytical queries read. It identifies each row by
+a *fingerprint*, a hash of the row's key and its version's timestamp. The job outputs the rows that were written since
+the last refresh in full, and only the fingerprints of the older rows. A cached row whose fingerprint is absent has been
+deleted or updated. This works however old the cache is, even after the tombstones have been garbage-collected.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ class Columns:
         return path
 
     def close(self) -> None:
-        """Close the shard copies."""
+        """Close the shard checkpoints."""
         self._stored.close()
 
 

@@ -1,4 +1,7 @@
-"""Converts whole columns to another type, as an assignment cast does. PURE."""
+"""Converts whole columns to another type, as an assignment cast does. PURE.
+
+Bulk workers use this when they rewrite or check a table whose column type changes, as in ALTER COLUMN TYPE.
+"""
 
 from __future__ import annotations
 

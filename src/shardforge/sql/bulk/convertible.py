@@ -1,4 +1,8 @@
-"""Lists the type conversions that work on whole columns. It is separate from `conversions`, which imports numpy."""
+"""Lists the type conversions that a bulk worker can apply to a whole column at once, such as int4 to int8.
+
+ALTER COLUMN TYPE consults this list. It is separate from `conversions`, which performs them, so that the node need not
+import numpy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The worker job that computes the digest of an engine's copy (a checkpoint), for `cluster verify`."""
+"""The worker job that hashes a checkpoint of one replica, so that `cluster verify` can compare the replicas."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from shardforge.storage.digest import Summary, summary_of_copy
 
 
 class Digesting:
-    """Digests all key-value pairs of a copy."""
+    """Hashes all key-value pairs of a storage engine checkpoint."""
 
     def __init__(self, request: DigestRequest) -> None:
         self._path = Path(request.path)
 
     def digest(self) -> Summary:
-        """Return the summary of the copy. Raises StorageError."""
+        """Return the checkpoint's digest. Raises StorageError."""
         return summary_of_copy(self._path)
 
     def close(self) -> None:
-        """Do nothing: the copy is open only while it is read."""
+        """Do nothing: the checkpoint is open only during `digest`."""

@@ -1,8 +1,9 @@
-"""Converts a column of JSON texts to stored jsonb. PURE.
+"""Converts a column of JSON texts to stored jsonb, as a fast path for bulk COPY (`texts`). PURE.
 
-The type's input function builds a tree with one Python call per number and object, and serializing it takes another
-call per value. Here, C code parses and serializes all values. Python handles only the keys of each object, whose order
-it caches, and numbers with a fraction. A text that repeats within a block is parsed once.
+The general path, jsonb's input function, builds a tree with one Python call per number and object, and serializing it
+takes another call per value. Here, C code parses and serializes all values. Python handles only the keys of each
+object, whose order it caches, and numbers with a fraction. A text that repeats within a block is parsed once. Invalid
+and unusual texts are left to the general path.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The worker job for a COPY into a table that other sessions can access: it encodes the rows and index entries.
 
-For each block of data, the session calls `read` and then `encode`. The session either writes the returned rows itself,
-or only locks their keys. In the second case, the worker buffers the rows, and `write` turns them into files when the
+The session must still check constraints and lock keys, so the worker returns the encoded rows to it. For each block of
+data, the session calls `read` and then `encode`. It then either writes the returned rows in its transaction, or only
+locks their keys. In the second case, the worker buffers the rows, and `write` turns them into files when the
 transaction commits.
 """
 
@@ -25,7 +26,7 @@ from shardforge.sql.bulk.texts import FallbackError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
 PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 500, small=7)
-"""The number of rows that a session writes between two yields, which takes a few milliseconds."""
+"""The number of rows that a session writes before it yields to the event loop. That takes a few milliseconds."""
 RUN_BYTES: Final = limits.declare(__name__, "RUN_BYTES", 48 << 20, small=1000)
 """The amount of buffered data that is held in memory before it spills to disk."""
 
@@ -50,7 +51,7 @@ class Encode:
         return self._lines.read(data, final)
 
     def encode(self, numbers: Numbers, keep: bool) -> Encoded:
-        """Encode the rows that were parsed. If `keep`, also buffer them for `write`."""
+        """Encode the parsed rows, with the sequence values in `numbers`. If `keep`, also buffer them for `write`."""
         lines, before = self._lines.block, self._lines.lines
         try:
             block, count = self._lines.completed(numbers)

@@ -1,6 +1,8 @@
-"""Encodes the index keys of many rows at once, with the same result as `IndexSpace` gives row by row. PURE.
+"""Encodes the index keys of many rows at once, for the workers that load tables and build indexes. PURE.
 
-Numbers and texts are encoded a column at a time. Values of other types are encoded individually by `keys`.
+The keys must equal, byte for byte, those that `IndexSpace` builds row by row. The input is a *block*, which maps column
+ids to arrays of values. Integers, dates, times and texts are encoded with array operations. Values of other types are
+encoded individually by `keys`. The encoded columns are then appended to the prefix that the table's sharding requires.
 """
 
 from __future__ import annotations
@@ -71,7 +73,11 @@ class KeyPart(NamedTuple):
 
 
 _COMPUTED: Final = 1 << 20
-"""The offset of pseudo column ids. A block stores a computed index column under this plus its position in the index."""
+"""The first pseudo column id.
+
+The values of an index expression, or a column's sort keys, are added to a block under this id plus the column's
+position in the index.
+"""
 NOTHING_COMPUTED: Final[Mapping[int, Coded]] = MappingProxyType({})
 
 

@@ -1,10 +1,11 @@
-"""Evaluates expressions in a worker on the distinct rows of a block, using the executor's own functions.
+"""Evaluates SQL expressions in a bulk worker, for constraint validation and for expression or partial indexes.
 
-A *formula* is a set of serialized expressions (`formulas`). It is either a *rule* that each row must satisfy, or the
-predicate and expressions of an index (`Indexed`).
+A *formula* is a set of serialized expressions (`formulas`). It is either a *rule* that each row must satisfy (a CHECK
+constraint or partition bounds), or the predicate and expressions of an index (`Indexed`). The worker compiles it with
+the executor's own functions, and evaluates it once per distinct combination of inputs in a block of rows.
 
-A worker never raises a SQL error. If an expression fails or needs a session, the block's rows are sent to the node for
-evaluation.
+A worker never raises a SQL error. If an expression fails or needs a session, the block's rows are sent to the node,
+which evaluates them and raises any error.
 """
 
 from __future__ import annotations

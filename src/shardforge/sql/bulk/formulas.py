@@ -1,8 +1,9 @@
-"""Serializes expressions (*formulas*) for a worker, and encodes the rows that it sends back for evaluation. PURE.
+"""Serializes SQL expressions for a bulk worker process, and decodes the rows that it sends back. PURE.
 
-A worker receives the tree that the session bound, so both evaluate the same expression. It has no session, and
-therefore no user-defined functions and no catalog. It sends the rows that it cannot evaluate to the node, with only the
-columns that the expression reads.
+A *formula* is the serialized form of a CHECK constraint (`Holds`), of partition bounds (`Belongs`), or of an index's
+predicate and expressions (`Indexed`). It contains the expression trees as the session bound them, so the worker and the
+session evaluate the same thing. A worker has no session, and therefore no user-defined functions and no catalog. It
+sends the rows that it cannot evaluate back to the node, with only the columns that the formula reads.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class Level(NamedTuple):
 
     partitioning: Partitioning
     bounds: Sequence[tuple[int, PartitionBound]]
-    """The partitions that decide whether a row belongs to `own`, by their oids."""
+    """The (oid, bound) of the ancestor's partitions that decide whether a row belongs to the partition `own`."""
     own: int
     key: Sequence[tree.Expression]
 

@@ -1,6 +1,9 @@
-"""The loops over binary COPY data that numpy cannot vectorize, because each length locates the next one. PURE.
+"""Locates the fields in binary COPY data, and converts binary numerics to text, for bulk loads (`tuples`). PURE.
 
-This module is written for mypyc. Source: PostgreSQL 15, COPY, "Binary Format"; src/backend/utils/adt/numeric.c.
+numpy cannot vectorize these loops, because each field's length determines where the next field starts. They are written
+for mypyc to compile instead.
+
+Source: PostgreSQL 15, COPY, "Binary Format"; src/backend/utils/adt/numeric.c.
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ def numeric_text(value: bytes) -> str | None:
             return None
     out = BytesWriter()
     if sign:
-        out.append(45)
+        out.append(45)  # "-"
     power: i64 = 4 * weight + 3 if weight >= 0 else 0
     begun = False
     while power >= -scale:
@@ -87,7 +90,7 @@ def numeric_text(value: bytes) -> str | None:
         for _ in range(power & 3):
             group //= 10
         if power == -1:
-            out.append(46)
+            out.append(46)  # "."
         if begun or group % 10 or power <= 0:
             begun = True
             out.append(u8(48 + group % 10))

@@ -56,7 +56,7 @@ class _Job:
         self._makers = [maker_of(table, index) for index in indexes]
         self._indexes = indexes
         self._whole = True
-        """Whether the rows themselves are written."""
+        """Whether the job writes the table's rows as well as index entries."""
         self._runs = [Runs(Path(folder), f"{index.number}", plain=plain) for index in indexes]
         self._rows = 0
 
@@ -96,7 +96,7 @@ class _Job:
             runs.clear()
 
     def seen(self) -> list[Seen]:
-        """Return the record of unique keys that another job needs for its `twice`."""
+        """Return where this job's unique keys are stored, so that another job's `twice` can check against them."""
         return [runs.seen.told() for runs in self._runs]
 
     def twice(self, *others: Sequence[Seen]) -> Twice | None:
@@ -233,7 +233,7 @@ class Copying(_Job):
         return True
 
     def close(self) -> None:
-        """Close the shard copies."""
+        """Close the shard checkpoints."""
         self._steps.close()
 
 

@@ -1,7 +1,8 @@
-"""Buffers rows and index entries as sorted runs on disk until their transaction commits, then writes them as files.
+"""Buffers the rows and index entries of a COPY until its transaction commits, then writes them as files to ingest.
 
-A *run* is a batch that was sorted in memory at once. `encoding` uses this for a COPY into a table that is in use, whose
-files can be written only when the commit timestamp is known.
+`encoding` uses this for a COPY into a table that other sessions can access. The keys in the files contain the commit
+timestamp, so the files cannot be written earlier. Until then, each batch that fills the memory buffer (a *run*) is
+sorted and spilled to disk.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class BufferedRuns:
         self._aside.append(path)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Write all entries as files of versions at `timestamp`. No file crosses a boundary."""
+        """Write all entries as versions at `timestamp`, starting a new file at each key in `boundaries`."""
         made = []
         if self._runs.size:
             self._runs.sort()

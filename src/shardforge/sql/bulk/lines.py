@@ -1,4 +1,10 @@
-"""Splits a client's COPY data into blocks of complete lines, and converts each block into the table's columns."""
+"""Splits a client's COPY data into blocks of complete lines, and converts each block into the table's columns.
+
+The worker jobs for COPY FROM (`jobs.Load`, `encoding`) feed it chunks that may end in the middle of a line. `read`
+parses the complete lines with `texts` or `tuples`, and keeps the remainder for the next chunk. `completed` then adds
+the defaults and sequence values of the columns that the client omitted. Data that this fast path cannot handle,
+including invalid data, is handed back to the session's *row-by-row reader*, the general COPY parser.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +20,7 @@ from shardforge.storage.rows.rowcodec import RowCodec
 
 _END_MARKER: Final = b"\n\\.\n"
 LINE_BYTES_MAX: Final = 16 << 20
-"""A longer line is left to the row-by-row reader, because the data may use another line terminator."""
+"""A longer line is left to the row-by-row reader. It may really be many lines with a different terminator."""
 
 
 class Lines:

@@ -1,8 +1,11 @@
-"""Defines the messages between a node and its workers. It avoids importing numpy and pyarrow, which is slow. PURE.
+"""Defines the messages between a node and the worker processes that run its bulk jobs. PURE.
 
-Each `Request` starts one kind of job, and most other classes are the results of that job's methods. A *run* is the
-batch of keys that a worker sorts in memory at once. An engine's *copy* is a checkpoint that the worker reads. In a
-request, `plain` means that files are written in the format of in-memory engines.
+Each `Request` starts one kind of job, and most other classes are the results of that job's methods. This module avoids
+importing numpy and pyarrow, which is slow.
+
+A *run* is the batch of keys that a worker sorts in memory at once. An engine's *copy* is a storage engine checkpoint
+that the worker reads. The *row-by-row reader* is the session's general COPY parser, to which a worker leaves the data
+that it cannot parse. In a request, `plain` means that files are written in the format of in-memory engines.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from shardforge.sql.types.xml import option_of
 READS_A_SEEK: Final = 50
 """The number of keys that a worker can read sequentially in the time of one seek."""
 FINGERPRINT: Final = "h"
-"""The name of the fingerprint column (see `columns`)."""
+"""The name of the Arrow column with each row's fingerprint, a hash of its key and timestamp (see `columns`)."""
 PAGE_HEAD_BYTES: Final = 8
 """The size of the length prefix of each page in a file of fetched pages."""
 
@@ -108,7 +111,7 @@ class Twice(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """The record of the unique keys that a job has seen for one index."""
+    """Describes the unique keys that a job has seen for one index, so that another job can check for duplicates."""
 
     path: str
     """The file that contains the keys."""
@@ -287,7 +290,10 @@ class PagesRequest(msgspec.Struct, frozen=True, tag=True):
     key: bytes
     """The user key that corresponds to `start`."""
     decided: bytes
-    """A key whose newest version up to `since` precedes `start`, or empty if there is none."""
+    """A user key whose newest version up to `since` lies before `start`, or empty if there is no such key.
+
+    An earlier page has dealt with that version, so the key's older versions are skipped.
+    """
     after: int
     since: int
     until: int

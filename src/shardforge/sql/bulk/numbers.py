@@ -1,4 +1,7 @@
-"""Builds a column from the sequence values that were allocated for a block of rows."""
+"""Builds the values of a serial or identity column for a block of rows in a bulk COPY.
+
+A worker cannot access sequences, so the session allocates the values and sends them as ranges.
+"""
 
 from __future__ import annotations
 

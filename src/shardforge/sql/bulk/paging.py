@@ -1,7 +1,7 @@
-"""The worker job for a backup: packs the versions in an engine's copy (a checkpoint) into pages.
+"""The worker job for a backup: reads row versions from a storage engine checkpoint, and packs them into pages.
 
-A page is a MessagePack list of key-value pairs, compressed like a block of the backup. The node forwards it without
-decoding it. An incremental backup reads only what may have changed (`storage/changes.py`).
+A page is a MessagePack list of key-value pairs, already compressed as the backup stores it, so the node forwards it
+without decoding it. An incremental backup reads only what may have changed (`storage/changes.py`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _HEAD: Final = np.dtype([("mark", np.uint8), ("length", ">u4")])
 
 
 class Paging:
-    """Reads the versions of a backup from the copy of an engine."""
+    """Reads the versions that a backup needs from a checkpoint."""
 
     def __init__(self, request: PagesRequest) -> None:
         self._pages = _pages(request)
@@ -48,12 +48,12 @@ class Paging:
         return next(self._pages)
 
     def close(self) -> None:
-        """Close the copy."""
+        """Close the checkpoint."""
         self._pages.close()
 
 
 def _pages(request: PagesRequest) -> Generator[Packed]:
-    """Yield pages. Each ends after `page_bytes` were examined, so it is prompt even if most versions are skipped."""
+    """Yield pages. Each ends once `page_bytes` were examined, so no call is slow even if most versions are skipped."""
     opened, decided = open_copy(Path(request.path)), request.decided
     found: list[tuple[pa.Array, pa.Array]] = []
     room = request.page_bytes
@@ -100,9 +100,10 @@ def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
 
 
 def _column(rows: Rows) -> pa.Array:
-    """Gather values into a column.
+    """Gather values that are scattered over one buffer into an Arrow column.
 
-    Sorted by offset, the values and the gaps between them already form an Arrow array.
+    Sorted by offset, the values and the gaps between them already form an Arrow array over that buffer. Taking every
+    other element, in the original order, then drops the gaps.
     """
     order = np.lexsort((rows.ends, rows.starts))
     offsets = np.stack((rows.starts[order], rows.ends[order]), axis=1).astype(np.int32).ravel()

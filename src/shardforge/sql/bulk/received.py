@@ -1,8 +1,8 @@
-"""Retains the lines that a load has accepted, exactly as the client sent them.
+"""Retains the lines that a bulk COPY has accepted, exactly as the client sent them, in a compressed file.
 
-They are needed until the load ends: an error message quotes a row's line, and all rows are reinserted one by one if
-other sessions have started to use the table. They are stored in the job's directory, because the system's temporary
-directory may be small or in memory.
+They are needed until the COPY ends, for two reasons. An error message, as for a duplicate key, quotes the row's line.
+And if other sessions have started to use the table meanwhile, the COPY falls back to inserting all rows one by one. The
+file is in the job's directory, because the system's temporary directory may be small or in memory.
 """
 
 from __future__ import annotations

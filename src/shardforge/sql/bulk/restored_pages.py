@@ -1,8 +1,8 @@
-"""Decodes the pages of rows that a restore receives. PURE.
+"""Decodes the batches of rows (*pages*) that a restore receives, either in the node or in a bulk worker. PURE.
 
-A page has one of two forms: a list of rows, or backup blocks as they were stored. Blocks hold versions, so the rows are
-found by applying each backup's changes in order. The rows are then *renumbered*, which replaces the ids of the
-backed-up tables and types by those of the restored ones.
+A page has one of two forms: a list of rows, or backup blocks as they were stored. Blocks hold row versions, so the rows
+are found by applying the full backup and then each incremental backup in order. The rows are then *renumbered*, which
+replaces the ids of the backed-up tables and types by those of the restored ones.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class Blocks(msgspec.Struct, frozen=True):
     A block is a MessagePack list of versions, which may be compressed.
     """
     ahead: Annotated[list[tuple[bytes, _Size]], msgspec.Meta(max_length=1000)] = []
-    """The page's last key and some later keys, each with the compressed bytes since the previous one."""
+    """The page's last key and some later keys, each with the compressed bytes since the previous one.
+
+    This preview lets the cluster split a shard before the rows arrive.
+    """
     after: Annotated[int, msgspec.Meta(ge=1, le=INFINITY)] = 1
     """Rows last written at or before this timestamp are skipped, because the standby already has them."""
 
@@ -97,7 +100,8 @@ def size_of(data: bytes) -> int:
 def new_marks(data: bytes, keys: Keys) -> Marks:
     """Return the renumbered keys of a page's `ahead`, each with the cumulative stored bytes. Raises NetworkError 08P01.
 
-    These keys are a sample: if one belongs to another table, so do most of the rows before it.
+    A key that is not restored is skipped together with its bytes. The keys are a sample, so most of the rows just
+    before it are probably not restored either.
     """
     with _reading():
         page: list[msgspec.Raw] | Blocks = _decode_form(data)

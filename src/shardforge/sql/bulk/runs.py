@@ -1,7 +1,8 @@
-"""Sorts buffered entries and writes them as files of row versions.
+"""Sorts the rows or index entries that a bulk worker produces, and writes them as files for the shards to ingest.
 
-Entries are buffered until they fill a *run*, the amount that is sorted in memory at once. Runs may overlap, because the
-engine can ingest overlapping files. `seen` therefore checks unique keys across all runs.
+Entries are buffered until they fill a *run*, the amount that is sorted in memory at once. Runs are never merged,
+because the storage engine can ingest files whose key ranges overlap. Sorting alone therefore cannot reveal a duplicate
+in two different runs, so `seen` checks unique keys across all runs.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class Runs:
         return np.concatenate(masks)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Write the run as files of versions at `timestamp`. No file crosses a boundary."""
+        """Write the run as versions at `timestamp`, starting a new file at each key in `boundaries`."""
         keys, values = self.run
         suffix = _pack_u64(_TOP - (timestamp << 1))
         made: list[MadeFile] = []

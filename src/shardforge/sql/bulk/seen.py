@@ -1,8 +1,9 @@
-"""Detects duplicate unique keys within a run, across runs, and across the runs of several workers.
+"""Detects duplicate unique keys during a bulk load or an index build, even across several workers.
 
-A *run* is a batch of keys that a worker sorts in memory at once. The keys are stored in a file with their row numbers.
-Runs that do not overlap cannot share a key, which is the usual case because rows tend to arrive in key order. All keys
-are compared, by their hashes, only if some runs overlap or one run contains a duplicate.
+A *run* is a batch of keys that a worker sorts in memory at once. Each run's keys are appended to a file with their row
+numbers. Runs whose key ranges do not overlap cannot share a key, which is the usual case because rows tend to arrive in
+key order. Only if some runs overlap, or one run contains a duplicate, are all keys read back and compared by their
+hashes.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class SeenKeys:
             stream.write_batch(pa.record_batch([keys, pa.array(rows + first)], schema=_SCHEMA))
 
     def told(self) -> Seen:
-        """Return the record of seen keys for another worker."""
+        """Describe the keys seen so far, so that another worker can check against them."""
         return Seen(str(self._path), self._ranges, self.doubtful)
 
     def twice(self, others: Sequence[Seen] = ()) -> Twice | None:

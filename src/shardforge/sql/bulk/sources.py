@@ -1,8 +1,9 @@
-"""The node's side of a job that reads stored rows: it gives the worker a copy of the data in each shard.
+"""Gives a bulk worker a copy of a table's stored data, for jobs such as index builds and constraint validation.
 
-A replica on this machine, whether leader or follower, is copied with a checkpoint, which only creates hard links. The
-versions in any other shard are fetched from its leader in pages and written to a file. The caller must protect the
-versions at its timestamp from garbage collection in the meantime.
+The worker is a separate process, so it reads files that this module prepares in the node, one per shard (`stored` is
+the worker's side). A replica on this machine, whether leader or follower, is copied with a checkpoint, which only
+creates hard links. The row versions in any other shard are fetched from its leader in pages and written to a file. The
+caller must protect the versions at its timestamp from garbage collection in the meantime.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Finds the key ranges of a colocated table in a shard's checkpoint, so that a worker can skip other tables. PURE.
 
-Colocated tables are interleaved by tenant. The search seeks from tenant to tenant, and leaves out only long runs of
-other tables' keys.
+Colocated tables share a shard key, whose values are called *tenants* here. Keys sort by tenant first and by table
+second, so one table's rows are scattered: tenant 1's customers, tenant 1's orders, tenant 2's customers, and so on. The
+search seeks from tenant to tenant, and leaves out only long runs of other tables' keys. The reader (`stored`) filters
+out the rest.
 """
 
 from __future__ import annotations

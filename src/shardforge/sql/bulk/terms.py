@@ -1,7 +1,9 @@
-"""Encodes the inverted index entries of many rows, one per term, with the same result as `IndexWriter`. PURE.
+"""Encodes the inverted index entries of many rows at once, for the workers that load tables and build indexes. PURE.
 
-Values and terms repeat often, so the terms of each value and the key of each term are computed once per block. The
-suffix after the term, which is the row's primary key, is encoded a column at a time.
+An inverted index has one entry per *term* of a value, such as each element of an array. The keys must equal those that
+`IndexWriter` builds row by row. Values and terms repeat often, so the terms of each value and the key of each term are
+computed once per block of rows. The suffix after the term, which is the row's primary key, is encoded a column at a
+time.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from shardforge.storage.rows.valuecodec import filler, fixed, variable
 _DAYS_TO_2000: Final = 10_957
 _MICROS_TO_2000: Final = 946_684_800_000_000
 _TINY: Final = 1e-30
-"""A smaller float may have underflowed its type, which only its digits can show."""
+"""A float of smaller magnitude may have underflowed its type, so it is accepted only if its text is zero."""
 _ZERO: Final = r"^-?0(\.0+)?$"
 
 _INTEGERS: Final = {oids.INT2: pa.int16(), oids.INT4: pa.int32(), oids.INT8: pa.int64()}
@@ -46,7 +46,7 @@ _NUMERIC: Final = r"^-?(0|[1-9][0-9]{0,60})(\.[0-9]{1,6})?$"
 _NEGATIVE_ZERO: Final = r"^-[0.]+$"
 _DECIMAL_DIGITS: Final = 38
 _FIRST_DAY: Final = -730_119
-"""0001-01-01: there is no year 0."""
+"""0001-01-01, in days since 2000. An earlier date would be in year 0, which does not exist."""
 _AT_ONCE: Final = {**_INTEGERS, oids.DATE: pa.date32()}
 _BLOCK_BYTES: Final = 4 << 20
 
@@ -316,7 +316,7 @@ def _scaled(text: pa.Array, typmod: int) -> pa.Array | None:
     precision, scale = precision_and_scale(typmod)
     if (
         not 0 <= scale <= min(6, precision) or precision > _DECIMAL_DIGITS
-    ):  # with a larger scale, small numbers are stored with an exponent
+    ):  # with a scale above 6, small numbers are stored with an exponent
         return None
     if _has_scale(text, precision, scale):
         return _bytes(text)

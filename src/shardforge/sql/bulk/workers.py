@@ -1,7 +1,9 @@
-"""Manages the worker processes that run bulk jobs off the node's event loop. An in-memory node runs them in-process.
+"""Manages the worker processes that run bulk jobs, such as loads and index builds, off the node's event loop.
 
-A process is started for the first job, and stays idle for a while in case another follows. It receives one call at a
-time through a pipe, and exits when the node's end of that pipe closes. Abandoning a job kills its process.
+A caller takes a worker from the node's pool (`Workers.take`), starts a job with a `Request`, and then calls the job's
+methods by name through the returned `Work`. A process is started for the first job, and stays idle for a while in case
+another follows. It receives one call at a time through a pipe, and exits when the node's end of that pipe closes.
+Abandoning a job during a call kills its process. An in-memory node runs the jobs in its own process.
 """
 
 from __future__ import annotations
@@ -58,7 +60,10 @@ _MEMORY: Final = {
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 30),
 }
-"""Within a job, freed memory is reused instead of being released. Otherwise new pages take a third of the time."""
+"""Environment variables that make a worker reuse freed memory instead of returning it to the operating system.
+
+Otherwise obtaining new pages takes a third of a job's time.
+"""
 _LENGTH: Final = struct.Struct("<I")
 
 log = logging.getLogger("shardforge.bulk")
@@ -221,13 +226,14 @@ def serve() -> None:
     """The worker's main loop: serve requests from the pipe until it is closed."""
     gc.disable()  # jobs create no cycles, and the collector would scan millions of small objects
     sys.meta_path.insert(0, _NoPandas())
-    importlib.import_module("shardforge.storage.sst.long_scans")  # while the node prepares the first job
+    importlib.import_module("shardforge.storage.sst.long_scans")  # preload it while the node prepares a job
     source, target = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # redirect anything that a library prints to the log
     worker = InPlace()
     while message := _read(source):
         _write(target, worker.ask(message))
-        # The worker may idle for a minute while the node needs the memory, but a job that follows at once reuses it.
+        # Between jobs, return freed memory, because the worker may idle for a minute while the node needs it. Wait
+        # briefly first, so that a job that follows at once can reuse the memory.
         if worker.job is None and not select.select([source], [], [], TRIM_SECONDS)[0]:
             trim()
 
@@ -279,7 +285,7 @@ class Work:
         await self.call("begin", request)
 
     async def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Make the job write its sorted keys as versions at `timestamp`. No file crosses a boundary."""
+        """Make the job write its sorted keys as versions at `timestamp`, starting a new file at each boundary key."""
         files: list[MadeFile] = await self.call("write", timestamp, boundaries, kind=list[MadeFile])
         return files
 
