@@ -63,7 +63,7 @@ class Links[M]:
         membership.calls.answer(method, self._on_batch)
 
     def send(self, incarnation: int, message: M) -> None:
-        """Send a message. One to this process is delivered synchronously, unless earlier messages are queued."""
+        """Send a message. If the destination is this process and nothing is queued, it is delivered synchronously."""
         if incarnation == self._membership.incarnation and self.delivery(incarnation) is None:
             self._receive(incarnation, message)
         else:

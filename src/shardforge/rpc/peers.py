@@ -1,7 +1,7 @@
-"""Tracks the other processes on behalf of state that they all share, such as the catalog.
+"""Tracks the other processes for a component that caches cluster-wide state in every process, such as the catalog.
 
-A process may die after it commits a change but before it announces it. A dead process therefore stays in the group
-until this process has caught up on its commits.
+Such a component commits a change and then announces it to its peers. A process may die between the two steps. A dead
+process therefore stays in the group until this process has caught up on its commits.
 
 Processes are identified by their *incarnation*, their number on the controller's *roster* of live processes. A process
 is dead once it has left the roster.

@@ -63,7 +63,10 @@ class Question[S: Respondent, A, R]:
         return [await self._answer(instance, argument), *others.values()]
 
     async def ask_others(self, instance: S, argument: A) -> list[R]:
-        """Return the responses of the other processes, or none if some of them may not support the question."""
+        """Return the responses of the other processes.
+
+        The list is empty if some of them may not support the question.
+        """
         membership = instance.membership
         if membership is None:
             return []
@@ -78,7 +81,7 @@ class Question[S: Respondent, A, R]:
         return {nodes[one]: answer for one, answer in (await membership.calls.gather(self.method, argument)).items()}
 
     async def ask_home(self, instance: S, process_id: int, argument: A) -> R | None:
-        """Query the process that owns a session. Returns None if there is none or it does not respond."""
+        """Query the process that owns a session. Returns None if that process is gone or does not respond."""
         membership = instance.membership
         if membership is None or process_id in instance.sessions:
             return await self._answer(instance, argument)

@@ -1,4 +1,7 @@
-"""Serializes the error that a node returns for a failed call. PURE."""
+"""Serializes the error that a node returns for a failed call, so that the caller can raise the same error. PURE.
+
+An error's *family* is its base class, such as `StorageError`. A more specific subclass is not preserved.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Wraps scans as asynchronous iterators of chunks, and counts the rows of a span without reading their values."""
+"""Scan helpers for a transaction's reads: iterating over a scan in chunks of rows, and counting rows.
+
+Counting avoids reading values where it can. If a local replica stores the whole key span, and the transaction has no
+writes there and does not track its reads, the rows are counted from the storage engine's keys alone.
+"""
 
 from __future__ import annotations
 

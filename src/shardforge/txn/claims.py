@@ -1,12 +1,16 @@
 """Lets transactions detect conflicts between their uncommitted values (docs/internals/transactions.md).
 
-Deferrable keys and exclusion constraints use two kinds of lock for this. A *guard* is a key that represents a group of
-rows that could conflict. A *claim* is a key under a guard that encodes one new value. A writer takes a shared lock on
-the guard and an exclusive lock on a claim for each value that it adds. The same call returns the claims of the guard's
-other holders. The later of two writers therefore sees the earlier one's value, and can wait for that claim as it would
-for a row lock.
+Under an exclusion constraint or a deferrable key, two conflicting rows need not have a key in common, so row locks miss
+the conflict. An example is two overlapping bookings of one room. Two more kinds of lock detect it. A *guard* is a key
+that represents a group of rows that could conflict (the room). A *claim* is a key, prefixed by its guard, that encodes
+one new value (the booked period).
 
-A writer that would need too many claims locks the guard exclusively instead.
+A writer takes a shared lock on the guard and an exclusive lock on a claim for each value that it adds. The same call
+returns the claims of the guard's other holders. The later of two writers therefore sees the earlier one's value, and
+can wait for that claim as it would for a row lock.
+
+A writer that would need too many claims takes a *wildcard claim*, which represents every value, or locks the guard
+exclusively.
 
 Invariant: a transaction that holds a claim also holds its guard.
 """
@@ -109,13 +113,19 @@ class Claims:
         return bool(own) and claimed_value(own[-1]) == ANY_VALUE
 
     def _may_share(self, guard: bytes) -> bool:
-        """Whether claims can be used under a guard. If a shard boundary divides them, its leader would miss some."""
+        """Whether the guard can be locked in shared mode, with claims under it.
+
+        It cannot if it is already locked exclusively, or if a shard boundary falls among its claims, because the
+        guard's leader would then miss some of them.
+        """
         coordinator = self._transaction.coordinator
         is_cut = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
         return not is_cut and not holds(self._transaction, guard, LockStrength.UPDATE)
 
     async def _lock_planned(self) -> None:
-        """Call the shards in key order, so that the same one of two writers usually arrives first at all of them."""
+        """Lock the planned claims in key order, so that of two writers the same one usually reaches every
+        shard first.
+        """
         left = sorted(self._new)
         while left:
             await _flush(self._transaction)

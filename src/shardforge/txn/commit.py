@@ -349,7 +349,7 @@ class CommitProcess:
         """
         home = self._attempt.home
         try:
-            self._coordinator.membership.check()  # rule R8, for a timestamp that this process has allocated
+            self._coordinator.membership.check()  # rule R8: a process that may have been declared dead must not commit
         except DatabaseError as error:
             self._refuse(error)
             return

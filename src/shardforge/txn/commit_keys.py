@@ -1,9 +1,11 @@
 """Implements commit keys (idempotency keys): a transaction with a key takes effect once, however often it is retried.
 
+A client that never learned the outcome of a COMMIT can thus repeat the transaction with the same key.
+
 Each used key has a record, which is a normal row that the transaction writes together with its other rows. A
-transaction first claims the key by taking a row lock on that record. As a result, concurrent retries are decided one at
-a time, a retry waits for the pending commit of an earlier one, and the claim survives a change of leader (rule R6). The
-record's version is the commit timestamp. Records are retained for a day.
+transaction first *claims* the key by taking a row lock on that record. As a result, concurrent retries are decided one
+at a time, a retry waits for the pending commit of an earlier one, and the claim survives a change of leader (rule R6).
+The record's version is the commit timestamp. Records are retained for a day.
 
 Invariant: a transaction that writes a record has held the claim, and found no record, up to its commit timestamp.
 """

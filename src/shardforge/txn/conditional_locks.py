@@ -30,7 +30,10 @@ _PASSING: Final = Wish(LockStrength.UPDATE, None)
 
 
 def proposal(existing: LockStrength, *, is_entry: bool = False) -> Wish:
-    """Return the lock request for `lock_proposed`. With `is_entry`, it also locks the row that the entry points to."""
+    """Return the lock request for `lock_proposed`.
+
+    With `is_entry`, the key is a unique index entry, and the request also locks the row that the entry points to.
+    """
     if existing is LockStrength.KEY_SHARE:
         return _PASSING
     return Wish(LockStrength.UPDATE, existing, existing if is_entry else None)
@@ -42,7 +45,8 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     This is all-or-nothing, so that two statements that lock the same keys in the same order cannot deadlock.
     """
     locks, shard_of = transaction.locks, coordinator.router.shard_of
-    # The locks cover the transaction's own writes too. The caller checks those under span locks.
+    # This also rejects keys that the transaction has written, because it holds locks on them. The caller checks for
+    # written keys whose locks were escalated to span locks.
     if locks.has_any(keys):
         return False
     shards: dict[Shard, list[bytes]] = {}
@@ -56,8 +60,8 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
         places.append((shard.local, wanted))
-    # Record the lock epochs only after the checks above. The epoch of a leader without a lease would invalidate the
-    # locks that its successor grants (rule R4).
+    # Record the lock epochs (which identify the leaders that grant the locks) only after the checks above. The epoch of
+    # a leader without a lease would invalidate the locks that its successor grants (rule R4).
     if not all(transaction.row_locks.try_enter(transaction, shard) for shard in shards):
         return False
     for leader, wanted in places:
@@ -67,7 +71,7 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
 
 
 async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked:
-    """Lock a key for writing if it has no row. Otherwise lock its row with the strength `existing`.
+    """Lock a key that an INSERT proposes: exclusively if it has no row, and otherwise with the strength `existing`.
 
     Raises: the same errors as `Transaction.lock`.
     """

@@ -219,7 +219,10 @@ class Coordinator:
         return leader.try_newest(key) if leader is not None and self.holds_lease() else None
 
     def try_newest_in_copy(self, key: bytes) -> Entry | None:
-        """Like `try_newest`, for a leader in another process on this machine. Two such reads do not form a snapshot."""
+        """Like `try_newest`, but reads the data of a leader that runs in another process on this machine.
+
+        Two such reads do not form a snapshot.
+        """
         copy = self.router.shard_of(key).copy
         found = None if copy is None or self.stale is not None else copy.try_newest(key)
         if found is None or not self.holds_lease():
@@ -230,8 +233,8 @@ class Coordinator:
     def try_snapshot(self) -> Timestamp:
         """Return a snapshot timestamp if one is available without a message, or else 0.
 
-        Such a timestamp arrives without a roster to show that this process is alive, so the lease must be valid (rule
-        R8).
+        The oracle's responses include the roster of live processes, which shows that this process has not been declared
+        dead. A timestamp obtained here has no such proof, so the process must hold its lease (rule R8).
         """
         snapshot = self.copies.try_snapshot()
         return snapshot if self.holds_lease() else Timestamp(0)
@@ -367,7 +370,7 @@ class Finishing(Later[Done]):
     """The `Finish` calls that end a transaction. A leader that misses one cleans up in `shard.leader.orphans`."""
 
     def __init__(self, router: Router[Shard], call: Finish, left: dict[Shard, Timestamp], *, patient: bool) -> None:
-        """`left` maps each shard to call to the lock epoch that it must validate, or to NO_LOCKS.
+        """`left` maps each shard that must be called to the lock epoch that it must validate, or to NO_LOCKS.
 
         Only a failed validation can fail the transaction. Other errors are ignored.
         """

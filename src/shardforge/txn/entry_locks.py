@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 async def follow_entry(
     transaction: Transaction, entry: bytes, before: HeldLock | None, row: bytes, strength: LockStrength
 ) -> bool:
-    """Lock the row that an entry points to. The caller has just locked the entry, and `before` is its previous lock.
+    """Lock the row that an entry points to.
+
+    The caller has just locked the entry. `before` is the lock that the transaction held on the entry before that.
 
     Return False if the entry changed during the wait. Neither lock is kept in that case, and the caller retries.
     """

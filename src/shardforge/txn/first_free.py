@@ -1,8 +1,8 @@
 """Implements SKIP LOCKED in one call: the leader receives several candidate rows and locks the first free ones.
 
-At READ COMMITTED the leader also skips a row that has a version newer than the snapshot. Another transaction held that
-row during the statement, so trying to lock it at that time would have skipped it too. This saves restarting the
-statement.
+This path is used only at READ COMMITTED. The leader also skips a row that has a version newer than the statement's
+snapshot, which saves restarting the statement. That is valid because another transaction had the row locked at some
+time during the statement, and an attempt to lock it at that time would have skipped it too.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ async def lock_first(transaction: Transaction, keys: list[bytes], strength: Lock
     except BaseException:
         locks.withdraw(transaction, shard, keys)
         raise
-    if shard.retired:  # the next leader does not know of these locks (rule R6)
+    if shard.retired:  # the leader has changed, and the new one does not know of these locks (rule R6)
         return []
     for place, newest in enumerate(granted.rows):
         if newest is not None:

@@ -1,7 +1,9 @@
 """Hides a transaction's own writes from a statement or cursor that started before they were made.
 
-For each such key, it stores the earlier state that the statement sees instead. These states spill to a temporary file
-when the writes are streamed.
+For example, a cursor must keep returning a row's old value after a later UPDATE in the same transaction. So before a
+key is overwritten, its state is saved here, and the statement or cursor reads that state instead. When a large
+transaction *streams* its writes (sends them to the shards before COMMIT, as *intents*), the saved states spill to a
+temporary file.
 """
 
 from __future__ import annotations

@@ -59,9 +59,9 @@ class LaterSpans:
         return left
 
     def ask_others(self, shard: Shard, current: int, call: ScanSpans) -> None:
-        """Send `call` to the other remote shards that have later spans, or prepare their local copies.
+        """Send `call` to the other remote shards that have later spans.
 
-        Call `of` first.
+        A shard whose data can be read on this machine is prepared for that instead. `of` must have been called first.
         """
         for other in list(self._numbers):
             if other is shard or other in self._sent or len(self._sent) >= SHARDS_MAX:

@@ -100,7 +100,10 @@ async def _lock_as_wished(
 async def locked_intents(
     transaction: Transaction, keys: Sequence[bytes], strength: LockStrength
 ) -> dict[bytes, bytes | None]:
-    """Return the values of the transaction's intents on keys that it already holds with at least `strength`."""
+    """Return the values that the transaction has already sent to the shards (its intents) for the given keys.
+
+    Only keys that it has locked with at least `strength` are included.
+    """
     unbuffered = [key for key in keys if key not in transaction.writes.values]
     if transaction.row_locks.spans is None:
         return await transaction.intents_on([key for key in unbuffered if holds(transaction, key, strength)])

@@ -61,8 +61,8 @@ def _needs_row(policy: WaitPolicy) -> bool:
 def _has_written_and_holds(transaction: Transaction, key: bytes, strength: LockStrength) -> bool:
     """Whether the transaction has a buffered write to the key, and needs no further lock for this strength.
 
-    A row with a new row number is written without a lock. No other transaction can delete it, so it satisfies KEY
-    SHARE.
+    A row whose key is a newly generated row number is written without a lock. No other transaction can delete such a
+    row, so the write alone satisfies KEY SHARE.
     """
     if key not in transaction.writes.values:
         return False

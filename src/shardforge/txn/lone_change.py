@@ -1,7 +1,10 @@
 """Sends a *lone change*: a single-row autocommit statement that the shard's leader executes and commits in one call.
 
+This saves the separate round trips for locking the row and for committing. The leader can *decline* the change, which
+then has no effect.
+
 The leader stores the result as a *receipt*. If the response is lost, the sender recovers the outcome by asking for that
-receipt (rule R5).
+receipt (rule R5). Each call also confirms the responses received so far, so that the leader can discard their receipts.
 """
 
 from __future__ import annotations
@@ -87,7 +90,7 @@ class LoneChange:
     def _decided(self, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
         coordinator = self._coordinator
         coordinator.write_gate.leave(self.txn)
-        if self.txn not in coordinator.lone:  # the incarnation has ended, so leaders treat its changes as confirmed
+        if self.txn not in coordinator.lone:  # this process has left the cluster, so the receipt may be gone
             self._tell(unknown_outcome())
             return
         del coordinator.lone[self.txn]

@@ -78,7 +78,7 @@ def _shards(
     unknown = folders.keys() - found.keys()
     count = min(max(1, len(known) + len(folders) - 1), BUCKETS)
     first = [one for one in initial_shards(count, (node,)) if one.id in unknown]
-    if tiles([*known, *found.values(), *first]):  # then none of these shards was ever split
+    if tiles([*known, *found.values(), *first]):  # the initial ranges fit, so these shards were never split
         found |= {shard.id: shard for shard in first}
     return found
 

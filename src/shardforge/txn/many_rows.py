@@ -44,7 +44,7 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
     except BaseException:
         locks.withdraw(transaction, shard, keys)
         raise
-    if answer.versions is None or shard.retired:  # the lock reclaim did not include these locks (rule R6)
+    if answer.versions is None or shard.retired:  # a new leader would not know of these locks (rule R6)
         return False
     locks.enter(transaction, shard, answer.lock_epoch)
     if as_spans:

@@ -51,7 +51,7 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
         else:
             if given and given[0] in oracle.members:
                 return Membership(services, snapshots, given[0], asked_ns)
-        # Retry at once only if the roster has changed, since a local call never yields.
+        # Sleep unless the roster has changed, because a call to a local controller never yields to the event loop.
         if oracle.roster.incarnation_at(node) == former:
             await services.clock.sleep(AGAIN_SECONDS)
 

@@ -1,8 +1,9 @@
 """Reads the newest committed rows for a statement that runs to completion without yielding to the event loop.
 
 As long as the statement reads only from leaders in this process, nothing can change while it runs, so it needs no
-snapshot timestamp. Other processes do keep running, so reading a copy of their shards requires one. Any read that
-cannot be answered immediately raises DeclinedError.
+snapshot timestamp. Other processes do keep running, so a statement that reads one of their shards through a replica on
+this machine does need a timestamp. Any read that cannot be answered immediately raises DeclinedError, and the caller
+falls back to the general path.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Finds the row that conflicts with a row proposed by ON CONFLICT, or else locks all its keys in the arbiter indexes.
 
-As in PostgreSQL, a proposed row holds none of its keys while it waits, or after a conflict has been found.
+The arbiter indexes are the unique indexes that the ON CONFLICT clause covers, and the proposed row has one key in each.
+The statement waits for one key at a time, and tries the others without waiting. If one of the others is in use, it
+releases all keys and waits for that key next. So, as in PostgreSQL, a proposed row holds none of its keys while it
+waits, or after a conflict has been found.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
 """Defines read views, which let part of a statement read at a different snapshot than the enclosing statement.
 
+They are unrelated to SQL views. For example, a cursor keeps the snapshot at which it was opened, and a volatile
+function gets newer snapshots at READ COMMITTED.
+
 A transaction's views form a stack. Entering a view swaps its snapshot with the transaction's, and leaving it swaps them
-back. A view therefore keeps any snapshot that was allocated inside it, together with that snapshot's pin.
+back. A view therefore keeps any snapshot that was allocated inside it. That snapshot stays pinned, which protects its
+row versions from garbage collection, until the view is closed.
 """
 
 from __future__ import annotations

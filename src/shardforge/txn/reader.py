@@ -45,7 +45,8 @@ class Reader(ABC):
         self.missing: Shard | None = None
         """The last shard that a read had to wait for.
 
-        After a query declines, the caller can prepare that shard's local copy.
+        If a query that must not wait gives up with DeclinedError, the caller can prepare this machine's replica of that
+        shard for reading.
         """
 
     @abstractmethod

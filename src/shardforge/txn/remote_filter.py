@@ -25,7 +25,10 @@ class RemoteFilter:
         self.on_filtered = on_filtered
         """Called with the number of rows that a shard filtered out, when the scan consumes its response."""
         self.onward = onward
-        """For interleaved tables, the function that a replica on this machine uses to seek past other tables' keys."""
+        """The function with which a replica on this machine seeks past other tables' keys.
+
+        It is set for tables with a shard key, whose rows are interleaved with those of other tables.
+        """
         self._make = make
         self._data: bytes | None = None
 

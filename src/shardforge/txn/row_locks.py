@@ -75,7 +75,10 @@ type SpanKind = tuple[LockStrength, bool]
 
 
 class Serial(NamedTuple):
-    """A primary key from a sequence: the shard that receives new rows, and the request data for `LockNext`."""
+    """A request to allocate and lock a primary key from a sequence.
+
+    It holds the shard that receives the new rows, and the request data for `LockNext`.
+    """
 
     shard: Shard
     data: bytes
@@ -220,8 +223,8 @@ class RowLocks:
             elif ahead is not None and ahead.refused and ahead.strength <= strength:
                 return False, ABSENT
             elif ahead is not None and not ahead.is_known:
-                # The pending commit that blocked this row may have blocked many. Request them again in one batch
-                # afterwards.
+                # A commit in progress kept the leader from answering for this row, and probably for many others. Forget
+                # all unanswered rows, so that they are requested again in one batch.
                 self.ahead_max = KEYS_A_CALL
                 self._ahead = {other: one for other, one in self._ahead.items() if one.is_known}
         if self.returning is not None and wait is not LockWaitPolicy.NEVER:
@@ -466,7 +469,10 @@ class RowLocks:
             await ended(returning, FREED_SECONDS)
 
     async def _return_after(self, earlier: asyncio.Task[None] | None) -> None:
-        """Send the queued releases after the `earlier` task has ended. A leader rejects an overtaken `Unlock`."""
+        """Send the queued releases after the `earlier` task has ended.
+
+        The order matters, because a leader rejects an `Unlock` that arrives after a later call of the transaction.
+        """
         if earlier is not None and not earlier.done():
             await ended(earlier, FREED_SECONDS)
         await self.returned()
@@ -482,7 +488,7 @@ class RowLocks:
             if len(rows) > LOCKS_A_TURN:
                 self._returned[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
             txn, step, withdrawn = self._txn, self.next_step(), self._withdrawn
-            with suppress(DatabaseError):  # these locks were not reported to any later leader anyway
+            with suppress(DatabaseError):  # if the leader has changed, the new one never learned of these locks
                 await shard.ask(Withdraw(txn, step, rows, withdrawn) if withdrawn else Unlock(txn, step, rows))
 
     def close(self) -> None:

@@ -26,9 +26,11 @@ class Savepoints:
         self.lock_log: list[tuple[bytes, HeldLock | None]] = []
         """The locks taken since the first savepoint, each with the row's previous lock."""
         self.locked_earlier: KeyTable[None] = KeyTable()
-        """Streamed keys that were locked before a savepoint and first written after it.
+        """Keys that were locked before a savepoint, and first written (and sent to their shard) after it.
 
-        Escalation must keep their row locks, because ROLLBACK TO would remove the intent while the lock has to remain.
+        Lock escalation normally drops the row lock of such a write, because the uncommitted value in the shard (the
+        *intent*) marks the key as locked. These keys must keep their row locks, because ROLLBACK TO would remove the
+        intent while the lock has to remain.
         """
 
     def add(self, position: int) -> int:

@@ -54,7 +54,10 @@ class Head:
 
 
 async def heads(scan: Scan) -> list[Head]:
-    """Read a whole scan, grouped by span. If rows are large, later spans are left unread, but never the first."""
+    """Run a scan to its end, and return its rows grouped by span.
+
+    If the rows exceed `HEADS_BYTES`, the later spans are left unread. The first span is always read at least in part.
+    """
     found = [Head() for _ in scan.spans]
     size, cut = 0, len(found)
     try:

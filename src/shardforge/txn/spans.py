@@ -266,7 +266,7 @@ class SpanScan(Scan):
         except DamageError:
             self._drop_walk()
             return False
-        # In a long run of deleted rows, only an iterator over the current state can add the run to the gap cache.
+        # Reopen an outdated iterator in a long run of deleted rows: only a current one can cache the run as a gap.
         outdated = not rows and versions.is_due and not walk.is_current()
         reached = versions.end if self.reverse else versions.start
         if recent:
@@ -304,7 +304,7 @@ class SpanScan(Scan):
             self._remote_filter.on_filtered(rows)
 
     def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
-        # A message costs as much as many rows, so the page size grows faster than `goal`.
+        # Each round trip is expensive compared with a row, so `_ask` grows the page size faster than `goal` grows.
         size = min(max(goal, self._page), CHUNK_MAX)
         given = self._remote_filter
         data = given.data if given is not None and (remote or given.onward is not None) else b""
@@ -320,7 +320,7 @@ class SpanScan(Scan):
         coordinator = self._coordinator
         later = self._later or LaterSpans(self.spans, coordinator.router, coordinator.copies, self._timestamp)
         self._later, numbers = later, later.of(shard, self._number)
-        if goal > 1 or self._page:  # a single row is likely to be found in the first shard
+        if goal > 1 or self._page:  # a scan that wants a single row will probably find it in the first shard
             later.ask_others(shard, self._number, self._call_for((), goal, remote=True))
         return numbers
 

@@ -1,5 +1,7 @@
 """Requests a statement's locks of different kinds from remote leaders in one round trip, before they are needed.
 
+An INSERT, for example, must lock its new keys and the rows that its foreign keys reference:
+
     try:
         await ask_ahead(transaction, referenced | dict.fromkeys(new, NEW))
         ...                                     locking the new keys now needs no message
@@ -54,7 +56,7 @@ def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[b
 
 
 async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None) -> int | None:
-    """Request the locks that are `worth_asking`; see `RowLocks.take_ahead`."""
+    """Request the locks that `worth_asking` selects. For `serial` and the result, see `RowLocks.take_ahead`."""
     wanted = worth_asking(transaction, rows)
     if not wanted and serial is None:
         return None

@@ -17,9 +17,9 @@ class TxnState(enum.Enum):
     OPEN = enum.auto()
     """Statements can read, lock and write."""
     COMMITTING = enum.auto()
-    """COMMIT has started and may still be streaming writes. No leader has a pending commit for the transaction."""
+    """COMMIT has started and may still be sending buffered writes. No leader has been asked to prewrite or commit."""
     PREWRITING = enum.auto()
-    """Leaders may have pending commits for the transaction, and the anchor's leader may have decided it."""
+    """Leaders may have prewritten the transaction, and the leader that stores its commit record may have decided it."""
     FINISHING = enum.auto()
     """This process has forgotten the transaction, and the leaders finish it.
 

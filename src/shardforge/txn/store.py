@@ -75,7 +75,7 @@ class Store:
         return 0 if meta is None else meta.led_term
 
     def start(self, job: Job) -> None:
-        """Run a job until the store ends. A controller's job runs in each term in which this node is the controller."""
+        """Run a job until the store ends. A CONTROLLER job runs only while this node leads the meta shard."""
         if job.lifetime is Lifetime.CONTROLLER:
             _ = self._tasks.spawn(self._in_each_term(job))
         else:

@@ -92,7 +92,7 @@ class Transaction(Reader):
         self.find_as_of: Callable[[Timeline, Timestamp], Timestamp] | None = None
         """Converts the wall-clock time that the client specified into `as_of`. It is None once it has run."""
         self.names_past = False
-        """Whether the transaction reads at a timestamp not allocated for it, either `as_of` or an imported snapshot."""
+        """Whether the transaction reads at an existing timestamp (`as_of` or an imported snapshot), not a new one."""
         self.has_read = False
         """Whether the transaction has ever taken a snapshot."""
         self.has_emitted = False
@@ -172,7 +172,7 @@ class Transaction(Reader):
 
     @property
     def is_private(self) -> bool:
-        """Whether it is open and no leader knows of it, so that `Coordinator.forget` is enough to end it."""
+        """Whether the transaction is open and unknown to all leaders, so that `Coordinator.forget` can end it."""
         return self.is_open and not self.has_written and not self.row_locks.shards and not self.is_counted
 
     def has_changed(self, key: bytes) -> bool:
@@ -331,7 +331,7 @@ class Transaction(Reader):
         if self._is_escalation_due():
             await self._escalate()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
-        asked_by_statement = self.row_locks.has_ahead  # if so, the statement releases them (`statement_locks`)
+        asked_by_statement = self.row_locks.has_ahead  # if so, the statement releases the locks taken ahead
         try:
             for start in range(0, len(keys), KEYS_A_CALL):
                 if start and not start % LOCKS_A_TURN:

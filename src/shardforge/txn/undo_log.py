@@ -26,11 +26,14 @@ class UndoLog:
 
     def __init__(self) -> None:
         self.recent: list[Undo] = Pile()
-        """Entries in memory. They describe only buffered writes, so a key that is new here may still have an intent."""
-        self.spilled = 0
-        """The position of the first recent entry.
+        """The entries in memory.
 
-        The entries below it are in the file, and also account for intents.
+        They describe only the write buffer, so a key that they record as not written before may still have an intent.
+        """
+        self.spilled = 0
+        """The position of the first entry in `recent`.
+
+        Earlier entries are in the file. Unlike those in memory, they count a key's intent as an earlier write.
         """
         self._file: SpillFile | None = None
         self._pieces: list[tuple[int, Piece]] = []

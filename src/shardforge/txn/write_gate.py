@@ -61,7 +61,7 @@ class WriteGate:
         """Wait until no commit is in progress, or until the gate is open."""
         if self.is_shut:
             for waiting in list(self._under_way.values()):
-                if waiting is not None:  # an idle transaction could hold its row indefinitely
+                if waiting is not None:  # it may be waiting for a row that an idle transaction holds
                     waiting.withdraw()
         while self.is_shut and self._under_way:
             await self._changed.wait()

@@ -313,7 +313,7 @@ class WriteBuffer:
                 unordered.append(key)
             elif not unordered:
                 ordered.remove(key)
-            elif unordered.pop() != key:  # normally the newest key is undone first
+            elif unordered.pop() != key:  # keys are normally undone newest first; otherwise the order must be rebuilt
                 self._forget_order()
         if existed:
             self.values[key] = value
@@ -362,7 +362,7 @@ class WriteBuffer:
 
     def open_view(self) -> HiddenWrites:
         """Return a `HiddenWrites` that records all writes from now until `close_view`, for use as `hidden`."""
-        view = HiddenWrites() if self.hidden is None else self.hidden  # it sees what the running statement sees
+        view = HiddenWrites() if self.hidden is None else self.hidden  # a cursor starts with the statement's visibility
         self._views.append(view)
         return view
 
@@ -430,7 +430,7 @@ class SpanWrites:
         if not self._copied:
             return start, end
         self._start, self._end = start, end
-        if self._later:  # the buffer has changed; copy now, to stop recording its further writes
+        if self._later:  # the buffer has changed; copying the rest now ends the cost of tracking its writes
             self.copy_rest()
         elif self._later is not None and self._place(end) - self._place(start) <= 1:
             self._page *= 4

@@ -134,7 +134,7 @@ async def _create(session: TransactionControl, words: _Words) -> Outcome:
     if not words.take("LOGICAL"):
         raise physical() if words.take("PHYSICAL") else _syntax_error()
     plugin, snapshot = words.value(), "export"
-    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # prepared transactions do not exist
+    while word := next(filter(words.take, (*_OLD_OPTIONS, "TWO_PHASE")), None):  # TWO_PHASE has no effect here
         snapshot = _OLD_OPTIONS.get(word, snapshot)
     options = words.options()
     snapshot = options.pop("snapshot", snapshot)

@@ -84,7 +84,8 @@ class Decoder:
         self._start = max(asked, slot.confirmed)
         """The consumer already has the transactions up to this position.
 
-        They are still decoded, because later row positions depend on counting their rows.
+        They are decoded anyway, without being sent, because the LSN of each later row depends on how many rows precede
+        it.
         """
         self._is_start_checked = asked <= slot.confirmed
         """Whether `_start` has been checked by `_check_start`, or needs no check.
@@ -162,7 +163,7 @@ class Decoder:
         start = max(slot.confirmed, Timestamp(positions.meant_by(self._start)))
         if start < self._start != positions.last_commit:
             kept, numbering = positions.restart(slot.confirmed, self.position)
-            if kept > slot.kept:  # the slot may have released the older versions
+            if kept > slot.kept:  # the slot may no longer retain the versions at its old position
                 slot = replace(slot, kept=kept, numbering=numbering)
             self._start, self.position, self.positions = start, slot.kept, Positions(slot, self._asked)
             former = self._feed
@@ -451,7 +452,7 @@ class Decoder:
         description = table.description(self._former_names.get(oid), identifies=identifies)
         if self._timestamp > self._start and self._described.get(oid) != description:
             self._described[oid] = description
-            self._put(0, description)  # consumes no position, because a replay sends descriptions at other points
+            self._put(0, description)  # a description takes no LSN, because a restarted stream sends it at other points
 
     def _add(self, message: bytes) -> None:
         self._put(self.positions.take(self._timestamp, len(message)), message)
@@ -463,7 +464,7 @@ class Decoder:
     def _commit(self) -> None:
         timestamp, alone, self._alone = self._timestamp, self._alone, None
         if self.is_inside:
-            if alone is not None:  # it shares a transaction's timestamp, and only one of them can end there
+            if alone is not None:  # a non-transactional message cannot end at the same LSN as this transaction
                 self._emit(alone)
             self.is_inside, self._now_us = False, self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
             self._put(timestamp, pgoutput.commit(timestamp - 1, timestamp, self._committed_us()))

@@ -58,7 +58,7 @@ class Spans:
         return (lambda key: not key.startswith(b"g") or self.table_of(key) is not None) if self._shared else None
 
     def infix(self) -> bytes:
-        """Return the bytes that all these keys contain. The keys of different tables have none in common."""
+        """Return empty bytes, because no substring is common to the keys of different tables (see `IndexSpace`)."""
         return b""
 
 

@@ -36,7 +36,10 @@ MEMORY_BYTES: Final = limits.declare(__name__, "MEMORY_BYTES", 1 << 20, small=20
 
 
 class _Answer:
-    """The result rows of one call. All are read before any is returned, so the slot is free while they are consumed."""
+    """The result rows of one call.
+
+    All are decoded before any is returned, so that the slot can be released before the query consumes them.
+    """
 
     def __init__(self, spill: SpillSpace) -> None:
         self._spill = spill

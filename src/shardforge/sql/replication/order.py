@@ -1,7 +1,9 @@
 """Orders the changes of a transaction so that a subscriber that checks unique keys row by row can apply them.
 
-A change feed provides only the net change of each row. Where the order matters, the transaction also records its
-individual changes, called *steps*, in a journal (`sql.catalog.replication.journal`). The changes are sent as follows:
+For example, if one row gives up a unique email address and another row takes it, the first change must be sent first. A
+change feed provides only the net change of each row, in key order. Where the order matters, the transaction also
+records its individual changes, called *steps*, in a journal (`sql.catalog.replication.journal`). The changes are sent
+as follows:
 
 1. The net deletes and updates, which may free unique values.
 2. The steps, in their original order.
@@ -10,9 +12,9 @@ individual changes, called *steps*, in a journal (`sql.catalog.replication.journ
 
 `Order` sorts net changes, and `Replay` interleaves them with the steps.
 
-An update of a unique value is normally recorded as a step, unless the cluster version or the publication is newer than
-the update. In that case, an update that frees a value which another update takes is sent as a delete and a later
-insert.
+An update of a unique value is normally recorded as a step, unless it was made before the table was published or the
+cluster was upgraded. In that case, an update that frees a value which another update takes is sent as a delete and a
+later insert.
 """
 
 from __future__ import annotations
@@ -103,7 +105,7 @@ class _Row:
         self.first = first
         """The row at this key before its first step."""
         self.written = written
-        """Whether `first` may differ from the row before the transaction."""
+        """Whether the transaction may have written this key before its first step, so `first` may be uncommitted."""
         self.unsent = written and first is not None
         """Whether the row is new and its insert has not been sent yet."""
         self.last = first

@@ -1,9 +1,12 @@
-"""Pauses a subscription at a source position, so that a client can take matching snapshots on both sides.
+"""Pauses a subscription at an LSN of its source, so that a client can compare the two databases.
+
+The client takes a snapshot on the source, pauses the subscription at that snapshot's position, and takes a snapshot
+here once the subscription has reached it. Both snapshots then show the same state.
 
 A pause is held in the memory of the subscription's worker and expires, so a client that dies leaves nothing behind. The
-worker runs on the controller, so the pause is lost if another node becomes the controller. The client therefore checks
-again after taking its snapshot. The stored position never decreases, so a subscription that was at the same position
-before and after the snapshot was there throughout.
+worker runs on the controller (the meta shard's leader), so the pause is lost if another node becomes the controller.
+The client therefore checks the position again after taking its snapshot. The stored position never decreases, so a
+subscription that was at the same position before and after the snapshot was there throughout.
 """
 
 from __future__ import annotations
@@ -48,9 +51,10 @@ def _subscription(session: SessionState, name: str) -> int:
 
 
 async def pause(session: SessionState, name: str, position: int) -> Literal["before", "at", "beyond"]:
-    """Hold back commits at or after `position`, and return where the tables are relative to it.
+    """Stop applying the source's commits at or after `position`.
 
-    Raises: 42501, 42704.
+    Return whether the subscribed tables are still before that position, exactly at it, or already beyond it. Raises:
+    42501, 42704.
     """
     subscription = _subscription(session, name)
     reached = max(await PAUSE.ask_all(session.instance, (subscription, position, LEASE_NS)))

@@ -112,7 +112,12 @@ class Replacements:
         return self._old.catalog.table_by_id(oid) is None and self._new.catalog.table_by_id(oid) is None
 
     def _sender(self, era: Era, oid: int) -> Era | None:
-        """Return the era that publishes a table as of a statement. A detached partition counts if it is reattached."""
+        """Return the era with which to send a table's TRUNCATE for a statement that ran in `era`, or None if none is
+        sent.
+
+        A table that was unpublished at that point still counts if it had only been moved (such as a detached
+        partition), and is published when the transaction ends.
+        """
         if oid in era.tables:
             return era
         first, table = self._old.tables.get(oid), era.catalog.table_by_id(oid)

@@ -91,10 +91,11 @@ class Sender:
             async with self._writing:
                 now_us = self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
                 silent = self._silence_seconds > self._timeout_seconds / 2
-                # Inside a transaction, and before the first one, report only the confirmed position, because some
-                # consumers confirm a keepalive's position too early. pgjdbc does so if the last message precedes the
-                # position that its user has confirmed, which can be true of a row while earlier transactions are still
-                # in the user's queue. psycopg2 does so before the first message, and dlt starts after rows that it has
+                # Inside a transaction, and before the first one, report only the position that the consumer has already
+                # confirmed. Some consumers would otherwise confirm a keepalive's position before they have stored the
+                # changes up to it. pgjdbc confirms it if the last message precedes the position that its application
+                # has confirmed, which can be true of a row while earlier transactions are still in the application's
+                # queue. psycopg2 confirms it before the first message, so that dlt would resume after rows that it has
                 # not stored yet.
                 position = self._state.sent if self._is_between else self._slot.confirmed
                 await write([pgoutput.keepalive(position, now_us, answer=silent)])

@@ -1,8 +1,9 @@
-"""Manages replication slots: their use by sessions, and their maintenance by the controller.
+"""Manages replication slots: their use by sessions, and their maintenance by the controller (the meta shard's leader).
 
-A slot is a metadata row, which records the session that acquired it last. To find out whether the slot is in use, that
-session's process is asked whether it still holds it. So a slot is free as soon as its node is lost. If an unresponsive
-node keeps streaming, it stops at its next confirmation.
+A slot is a row in the meta shard. It holds a consumer's position, and keeps the later row versions from being garbage
+collected. It also records the session that acquired it last. To find out whether the slot is in use, that session's
+process is asked whether the session still holds it. So a slot is free as soon as its session's node is lost. If an
+unresponsive node keeps streaming, it stops at its next confirmation.
 
 The controller periodically invalidates slots that lag too far, and drops those whose session or database is gone.
 """
@@ -94,7 +95,7 @@ class SessionSlots:
         had = name in session.sending
         try:
             await change_slot(coordinator, name, made)
-            position = await coordinator.oracle.next()  # garbage collection after this timestamp sees the slot
+            position = await coordinator.oracle.next()  # any garbage collection past this sees the new slot
             await self._change(name, lambda slot: advanced(slot, position))
             had = had or temporary
         finally:

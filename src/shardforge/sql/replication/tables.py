@@ -1,4 +1,8 @@
-"""Builds the pgoutput messages for the rows of published tables."""
+"""Builds the pgoutput messages for the rows of published tables.
+
+`decoder` uses one `SentTable` per table. It decodes stored rows, applies the publications' row filters and column
+lists, and formats the values. It also computes a row's unique keys, by which `order` sorts a transaction's changes.
+"""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ class Applier:
     async def run(self) -> None:
         """Apply changes until an error occurs. Raises: 08006 if the source ends the stream or stops responding."""
         session, upstream = self._session, self._source.upstream
-        self._stored = await self._lock_position()  # the previous worker's commit may still be in flight
+        self._stored = await self._lock_position()  # this waits for a previous worker's commit in flight
         await session.commit(midway=True)
         self._state.applied = self._state.received = self._stored.position
         self._without_deletes = await tables_without_deletes(self._source, self._subscription)
@@ -205,14 +205,17 @@ class Applier:
         if target is None:
             relation = self._relations[oid]
             table = local_table(self._session.catalog, relation.schema, relation.name)
-            if not self._needs_transaction(table):  # the table may lack columns that predate its copy
+            if not self._needs_transaction(table):  # an older change may have columns that the table lacks
                 return None
             skips = (relation.schema, relation.name) in self._without_deletes
             target = self._targets[oid] = Target(self._session, relation, table, skips_conflicts=skips)
         return target
 
     def _needs_transaction(self, table: Table) -> bool:
-        """Whether a table is subscribed, and its initial copy predates this transaction and hence all later ones."""
+        """Whether the current source transaction must be applied to a table.
+
+        That is so if the table is subscribed, and its initial copy does not already include the transaction.
+        """
         return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
 
     async def _apply_alone(self, change: pgoutput.RowChange) -> None:

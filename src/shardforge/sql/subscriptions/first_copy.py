@@ -47,8 +47,12 @@ class Snapshot:
 
     @classmethod
     async def take(cls, exporter: Source, slot: str, readers: list[Source], names: list[Name]) -> Snapshot:
-        """Export a snapshot and import it in the readers. The exporter stays outside it, and so sees later DDL."""
-        # If snapshots do not cover the source's catalog, it suffices that the definitions are equal before and after.
+        """Export a snapshot on the connection `exporter`, and import it in the `readers`.
+
+        The exporter itself does not use the snapshot, so it can see later DDL.
+        """
+        # If the source's snapshots do not cover its catalog, the definitions cannot be read at the snapshot. They are
+        # read before it instead: if they are still the same after the copy, they also held at the snapshot.
         earlier = None if await exporter.has_past_catalogs() else await exporter.definitions(names)
         position, exported = await exporter.export(slot)
         for reader in readers:

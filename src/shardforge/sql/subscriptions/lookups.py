@@ -1,4 +1,8 @@
-"""Chooses the indexes for finding a row that the source identifies by all its values (REPLICA IDENTITY FULL)."""
+"""Chooses the indexes for finding a row that the source identifies by all its values (REPLICA IDENTITY FULL).
+
+Such an update or delete names no key, so `targets` would otherwise have to scan the local table for each one. Any local
+index can narrow the search if its leading columns or expressions can be computed from the replicated columns.
+"""
 
 from __future__ import annotations
 

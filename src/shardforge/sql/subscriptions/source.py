@@ -1,4 +1,7 @@
-"""Implements the queries and commands that a subscription sends to its source, for PostgreSQL 13 and later."""
+"""Implements the queries and commands that a subscription sends to its *source*, the publishing server.
+
+They work with PostgreSQL 13 and later.
+"""
 
 from __future__ import annotations
 

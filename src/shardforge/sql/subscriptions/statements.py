@@ -65,7 +65,7 @@ def _check_newer(options: Options) -> None:
         raise unsupported("a subscription with failover")
     if not options.flag("run_as_owner", default=True):
         raise unsupported("a subscription with run_as_owner = false")
-    options.flag("password_required", default=True)  # only validated: superusers are exempt, and only they subscribe
+    options.flag("password_required", default=True)  # no effect: it exempts superusers, and only they subscribe
 
 
 def _with_options(found: Subscription, options: Options) -> Subscription:
@@ -197,7 +197,7 @@ def _changed_publications(found: Subscription, kind: str, names: tuple[str, ...]
 
 
 async def _refreshed(session: SessionState, found: Subscription, options: Options) -> Subscription:
-    if not found.enabled and found.name != MOVE:  # a migration removes the table whose conflict disabled it
+    if not found.enabled and found.name != MOVE:  # `migrate` refreshes to drop a table that had a conflict
         raise QueryError("ALTER SUBSCRIPTION ... REFRESH is not allowed for disabled subscriptions", "55000")
     _refuse_in_block(session, "ALTER SUBSCRIPTION ... REFRESH")
     with closing(await Source.connect(session.instance, found)) as source:

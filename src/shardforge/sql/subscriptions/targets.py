@@ -1,10 +1,12 @@
 """Applies the changes of one published table through SQL, so that constraints, indexes and partitions work as usual.
 
-Changes are batched by key, and only each row's net change is applied: first deletes, then updates, then inserts, each
-as one statement over text arrays. A change that cannot be batched is applied individually, after all earlier changes.
+The subscription's `applier` has one `Target` for each table of the *source* (the publisher). Changes are batched by
+key, and only each row's net change is applied: first deletes, then updates, then inserts, each as one statement over
+text arrays. A change that cannot be batched is applied individually, after all earlier changes.
 
-These statements differ from the source's, so deferrable constraints are checked only at commit. Until then, two rows
-can have the same deferrable key. Such a key only narrows the search, and the row is identified by all its values.
+Statement boundaries therefore differ from those on the source, so deferrable constraints are checked only at commit.
+Until then, two rows can have the same deferrable key. Such a key only narrows the search, and the row is identified by
+all its values.
 """
 
 from __future__ import annotations
@@ -195,7 +197,8 @@ class Target:
             raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
         found = await self._place_of(old, self._lookups)
         plain = [lookup for lookup in self._lookups if not lookup.is_computed]
-        # Under a column's own collation, an index expression can have a different value than for the replicated text.
+        # If nothing was found, retry without the computed lookups. An index expression uses its column's collation, so
+        # its stored value can differ from the one computed from the replicated text.
         return await self._place_of(old, plain) if found is None and plain != self._lookups else found
 
     async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
@@ -296,7 +299,10 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
 
 
 def _as_stored(session: Session, type_oid: int, typmod: int) -> Callable[[str], str] | None:
-    """Return a function that coerces text as an assignment with this typmod would. A cast would truncate it instead."""
+    """Return a function that coerces text as an assignment with this typmod would, or None if none is needed.
+
+    An explicit cast would not do, because it truncates a value that is too long.
+    """
     if (coerce := coercion(type_oid, typmod, False)) is None:
         return None
     read, write = input_function(type_oid, session.settings, typmod), output_function(type_oid, session.settings)

@@ -61,7 +61,7 @@ async def repeated[T](coordinator: Coordinator, attempt: Callable[[], Awaitable[
         coordinator.check_room()
         with suppress(RefusedError):
             return await attempt()
-        coordinator.check_room()  # check before the backoff, during which the abandoned files free their space
+        coordinator.check_room()  # check now, as the abandoned files free their space during the backoff
         await unpatched.sleep(AGAIN_SECONDS * number)
     raise ConsensusError("the shards repeatedly rejected the ingested rows", hint="Try again in a moment.")
 
@@ -117,6 +117,6 @@ async def moment(coordinator: Coordinator, spans: Sequence[Bounds]) -> AsyncIter
     finally:
         coordinator.snapshots.unpin(floor)
         await transaction.rollback()
-    # Allocate a newer timestamp for statements to share. A follower may be serving the last one without the new
-    # versions (rule R10).
+    # Allocate a newer timestamp for statements to share as their snapshot. A follower replica may already be serving
+    # reads at the previous shared timestamp, without the new versions (rule R10).
     await coordinator.oracle.next()

@@ -1,7 +1,8 @@
-"""Streams a large transaction's buffered writes to the shards as intents, and undoes them for ROLLBACK TO.
+"""Streams a large transaction's buffered writes to the shards, and undoes them for ROLLBACK TO.
 
-A key has only one intent, which its next write replaces. So any earlier value that a savepoint or a running statement
-may still need is first spilled to a temporary file.
+Streaming keeps the write buffer within its memory limit. A streamed write is stored in its shard as an *intent*, an
+uncommitted value that other transactions ignore. A key has only one intent, which its next write replaces. So any
+earlier value that a savepoint or a running statement may still need is first spilled to a temporary file.
 
 Invariant: a write leaves the buffer only after its leader has acknowledged it. Until then, the buffered write masks an
 intent whose state is unknown. A transaction can therefore continue from a savepoint after a statement has failed or was
@@ -70,7 +71,10 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
 
 
 async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: SpillSpace) -> None:
-    """Preserve what a statement sees of each hidden key: the intent that is about to be replaced, or its absence."""
+    """Save the earlier state of each key whose write is hidden from a statement or cursor.
+
+    That state may be an intent that is about to be replaced, so it is read back from the leader first.
+    """
     recent = hidden.recent
     keys: list[bytes] = Pile(each(recent))
     for first in range(0, len(keys), KEYS_A_STEP):

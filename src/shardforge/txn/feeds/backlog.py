@@ -1,6 +1,7 @@
-"""Sorts the hints that a feed has not delivered yet. A *hint* is the timestamp and key of a committed row.
+"""Sorts the hints that a change feed has not delivered yet. A *hint* is the timestamp and key of a committed row.
 
-A large backlog spills to disk, so a single catch-up scan is enough for a backlog of any size:
+A feed that catches up finds its hints in key order, but must deliver them in timestamp order. This is an external merge
+sort that spills to disk, so a single catch-up scan is enough for a backlog of any size:
 
     add -> unsorted -> settle -> sorted in memory -> beyond `HINTS_MAX` -> a sorted run in its own file
 

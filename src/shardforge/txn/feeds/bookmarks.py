@@ -1,8 +1,12 @@
-"""Defines bookmarks, which identify the state of a table in a saved copy, so that the copy needs only later changes.
+"""Defines bookmarks, which let a reader of a table's changes resume after a restart.
 
-A bookmark does not retain any versions. Instead, each shard validates it against its GC threshold and against a *mark*,
-which identifies a point in the shard's history (`shard/state/terms.py`). If a bookmark is rejected, its owner compares
-all rows.
+A reader that saves a copy of a table, such as the columnar copy, saves a bookmark with it. After a restart it then
+needs only the changes since the bookmark's timestamp.
+
+A bookmark does not protect any versions from garbage collection. Instead, each shard checks that it still has the
+versions since that timestamp, and that its history includes the bookmark's *mark*, which identifies a point in the
+shard's history (`shard/state/terms.py`). If a shard rejects the bookmark, the reader must compare its whole copy with
+the table.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
     """The span and the mark of each shard."""
 
     def supersedes(self, earlier: Bookmark | None) -> bool:
-        """Whether this bookmark should replace `earlier`, which stays valid as long as the shards apply nothing."""
+        """Whether this bookmark should replace `earlier`. It need not if no shard has applied anything since."""
         return earlier is None or self.marks != earlier.marks
 
 

@@ -1,12 +1,13 @@
-"""Finds out which keys of a table are committed, through a watch at each of its leaders (`shard.leader.watches`).
+"""Finds out which keys of a table have been committed, and when. A change feed (`feed`) then reads their values.
 
-A *watch* collects a *hint*, the timestamp and the key, for each committed row. The watcher *pulls* these hints.
+Each shard leader of the table runs a *watch* (`shard.leader.watches`), which collects a *hint*, the timestamp and the
+key, for each committed row. The watcher fetches these hints with `pull`.
 
 A new watch may have missed commits: after a leader change, a split or a merge, or when the previous watch overflowed.
 Its spans then form a *gap*, and a *catch-up scan* reads the missing commits from the shards.
 
-Invariant: every commit after `since` and up to `closed` has been delivered at least once, or is in the gap. A pull may
-fail or be cancelled at any point. Only one pull runs at a time.
+Invariant: every commit after the starting timestamp and up to `closed` has been delivered at least once, or is in the
+gap. A pull may fail or be cancelled at any point. Only one pull runs at a time.
 """
 
 from __future__ import annotations
@@ -200,7 +201,10 @@ class ChangeWatcher:
             self.gap = None
 
     async def take_over(self, other: ChangeWatcher, added: list[Bounds]) -> None:
-        """After the first pull, let the watcher `other` cover the gap, except for the `added` spans."""
+        """Leave the gap to the watcher `other`, which has been watching all spans except `added`.
+
+        Call this after the first pull. Only the `added` spans remain in this watcher's gap.
+        """
         if self.gap is not None:
             await other.pull(self.gap.until)
             self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None

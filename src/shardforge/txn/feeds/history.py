@@ -148,7 +148,7 @@ class History:
         while wanted.after and low < high:
             found = await shard.ask(self._call(low, high, wanted))
             deleted += found.pairs
-            if found.more and (key := deleted[-1][0][1:]) > place.key:  # all rows of a shard may have been deleted
+            if found.more and (key := deleted[-1][0][1:]) > place.key:  # too many deletions for one portion
                 return (
                     [pair for pair in pairs if pair[0] < HistoryCursor(key).engine_key],
                     HistoryCursor(key),

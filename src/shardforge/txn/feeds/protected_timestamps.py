@@ -1,14 +1,13 @@
 """Manages protected timestamps, with which backups and replication slots prevent garbage collection of old versions.
 
-Each is a row in the meta shard, from which the controller computes the garbage collection horizon. Any process may
-change these rows, so no process caches them.
-
-    s hold <name>    the protected timestamp, its expiry, and what it protects
+Each is a row in the meta shard, under the key `meta_key("hold", name)`. It holds the timestamp, its expiry, and what it
+protects. The controller (the meta shard's leader) computes the garbage collection horizon from these rows. Any process
+may change them, so no process caches them.
 
 Protecting *versions* retains everything that a reader at or after the timestamp needs, including the rows of tables
 that are dropped in the meantime. Protecting only *deletions* costs almost nothing: old versions are collected, and only
-the keys of deleted rows are retained (`t` in `storage.mvcc`). An incremental backup can thus find everything that has
-changed since the previous backup, however old that is.
+the keys of deleted rows are retained (the `t` keys of `storage.mvcc`). An incremental backup can thus find everything
+that has changed since the previous backup, however old that is.
 
 A protected timestamp expires unless it is renewed. Expiry commits the removal of its row, so that no later controller
 treats it as valid again.
@@ -38,7 +37,7 @@ OF_SLOT: Final = "slot "
 """The name prefix of the rows of replication slots. These do not expire, and are removed with their slots."""
 _PROTECTED_END: Final = prefix_end(PROTECTED_START)
 _CHANGE_LOCK: Final = meta_key("changing holds")
-"""Every change locks this key, so that no protection ends while another one is taking over its versions."""
+"""Every change locks this key, so that a protection cannot end while a new one is being created that relies on it."""
 
 log = logging.getLogger("shardforge.garbage")
 

@@ -1,4 +1,8 @@
-"""Declares the RPCs for transaction numbers. Each may be retried, and may arrive late."""
+"""Declares the RPCs for transaction numbers, the PostgreSQL-style transaction ids that SQL shows.
+
+Except where noted, a process calls the controller (the meta shard's leader). Each call may be retried, and may arrive
+late.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,12 @@
 """Defines the counter of transaction numbers and its rows in the meta shard. PURE.
 
+A *number* is a PostgreSQL-style transaction id, as shown by `pg_current_xact_id()` or a row's `xmin`. Row versions
+store only commit timestamps, so numbers are assigned on demand.
+
 The *history* maps commit timestamps to numbers. A transaction that requested a number has its own entry. All other row
 versions are numbered afterwards, in groups: a *cut* at a timestamp assigns one number to all such versions since the
-previous cut. Old history is *thinned*, which merges many entries into one cut.
+previous cut. Old history is *thinned*, which merges many entries into one cut. The keys are as follows (`s` is the
+prefix of the meta shard's keys):
 
     s numbers counter                 the `Counter`
     s numbers committed <number>      written by that transaction's own commit, so its version has that timestamp
@@ -114,7 +118,10 @@ def timed_number(timestamp: int) -> int:
 
 
 def above_timed(now: Timestamp) -> Counter:
-    """Return the first counter for data that may contain timed numbers, allowing for a clock that was a day ahead."""
+    """Return the first counter for data that may contain numbers from `timed_number`.
+
+    It starts above all such numbers, even if the clock that produced them was a day ahead.
+    """
     first = timed_number(now + _DAY_US) // EPOCH * EPOCH + FIRST
     return Counter(now, first, first, is_whole=False)
 

@@ -98,7 +98,8 @@ async def entries_for(timestamps: Sequence[Timestamp], reader: Transaction) -> l
             if entry.is_cut or entry.timestamp == timestamp:
                 found[timestamp] = entry
                 break
-    # A transaction numbered after a cut also commits after it, so a reader of old rows need not wait for it.
+    # A transaction numbered after a cut also commits after it. So if a cut covers the last timestamp, only the
+    # unsettled numbers below that cut's can match, and the commits of later ones need not be awaited.
     last = found.get(timestamps[-1])
     end = last.number if last is not None and last.is_cut else counter.next
     commits = await commits_among(reader, [number for number in counter.unsettled if number < end])

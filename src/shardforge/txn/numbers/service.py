@@ -173,9 +173,11 @@ class NumberService:
         return await transact(self._coordinator, read) if txns else {}
 
     async def _ended(self, txns: Collection[TxnId]) -> set[TxnId]:
-        """Return the transactions that have ended. Each is aborted unless the next snapshot sees its commit.
+        """Return those of `txns` that have ended. Such a transaction has aborted unless the next snapshot sees its
+        commit.
 
-        An unresponsive process may still commit. A dead one can commit only what already had its timestamp (rule R8).
+        The transactions of an unresponsive process do not count as ended, because they may still commit. Those of a
+        process that was declared dead do, because it can commit only what already had its timestamp (rule R8).
         """
         if not txns:
             return set()

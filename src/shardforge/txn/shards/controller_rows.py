@@ -57,7 +57,10 @@ class ControllerRows:
         await transact(self._store.coordinator, put)
 
     async def attempt(self) -> int:
-        """Return a number for a split or merge attempt, above all earlier ones and below those of later controllers."""
+        """Return the id for a new split or merge attempt.
+
+        It is a timestamp, so it is above all earlier ids, and below those of later controllers.
+        """
         number = await self._store.oracle.next()
         await self._confirm()
         return number

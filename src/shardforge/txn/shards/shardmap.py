@@ -1,6 +1,7 @@
-"""Defines the shard map: one row per shard in the meta shard, since the controller may not hold every shard.
+"""Defines the shard map: one row per shard, stored in the meta shard.
 
-A shard's own state is authoritative for its span. The rows record that the shard exists.
+The controller, which leads the meta shard and directs splits and merges, needs the map because its node may not have a
+replica of every shard. The rows record which shards exist. A shard's own state is authoritative for its key span.
 
 A split writes the child's row, with the parent's id, before the split is proposed, and writes both rows after it is
 applied. A new controller therefore finds every shard. If a child's row still names its parent, the parent's epoch shows
@@ -10,7 +11,8 @@ A merge first records in the right-hand shard's row which shard will absorb it, 
 whether the merge happened. The row of a merged shard is kept and marked as ended, because a node that returns at any
 later time may still have a replica of it.
 
-A row is *sticky* if its shard's start key was chosen manually. A start key never changes, so the flag is kept.
+A row is *sticky* if its shard's start key was chosen manually. A start key never changes, so the flag is carried over
+whenever the row is rewritten.
 
 PURE.
 """

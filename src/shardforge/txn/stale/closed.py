@@ -57,7 +57,9 @@ class ClosedTimestamps:
         self.timeline = Timeline()
         """Converts the offers' timestamps to wall-clock times."""
         self.asked_us = 0
-        """A time on this node's monotonic clock. Everything committed before it is in the newest usable state."""
+        """The latest time, on this node's monotonic clock, before which all commits are visible at the usable
+        timestamp.
+        """
 
     def offer(self, closed: Closed, asked_us: int) -> None:
         """Record a timestamp that the leaders closed in response to a request sent at `asked_us`."""
@@ -85,7 +87,10 @@ class ClosedTimestamps:
 
 
 def _thinned[T](kept: list[T]) -> list[T]:
-    """Drop every second item from a full list, so that a lagging node still finds an offer that it can serve."""
+    """Drop every second item from a full list.
+
+    Dropping the oldest instead could leave a lagging node without any offer that it can serve.
+    """
     return kept[1::2] if len(kept) >= OFFERS_MAX else kept
 
 

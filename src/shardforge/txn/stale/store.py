@@ -80,7 +80,10 @@ class StaleStore:
         return True
 
     def _on_reshaping(self, _replica: Replica) -> None:
-        """Rebuild the router after a split or merge, which moves keys for all earlier timestamps too."""
+        """Rebuild the router after a split or merge.
+
+        The old routing is wrong even for reads at earlier timestamps, because all versions of a key move with it.
+        """
         if self.host.whole:
             self.router.replace(self._shards())
 
