@@ -13,7 +13,10 @@ from shardforge.config.values import is_loopback
 
 
 def beyond_loopback(addresses: Iterable[str]) -> bool:
-    """Whether any of these addresses may be reachable from another machine. Host names and malformed ones count."""
+    """Whether any of these addresses may be reachable from another machine.
+
+    Host names and malformed addresses are assumed to be reachable.
+    """
     try:
         return not all(is_loopback(split_address(address)[0]) for address in addresses if address)
     except ValueError:

@@ -1,9 +1,13 @@
 """Decides which process owns a node id when the node's data directory may have been copied. PURE.
 
-A *claim* is a fencing number that increases each time a node's id is taken over at another address. Every member
-remembers the highest claim of every other, and rejects any process with a lower one. The members that a process
-consults before a takeover are its *witnesses*. Their responses yield a *floor* for each replica: the highest term and
-log position that the previous process may have voted in or acknowledged. See docs/internals/identity.md.
+If a directory and its copy both ran as the same node, that node could vote twice in one Raft term. A *claim* prevents
+this. It is a fencing number that increases each time a node's id is taken over at another address. Every member
+remembers the highest claim of every other, and rejects any process with a lower one.
+
+The members that a process consults before a takeover are its *witnesses*. Each responds with a `Testimony`, which holds
+an `Account` (the Raft progress) of each of its replicas. These yield a *floor* for each of the process's replicas: the
+highest term and log position that the previous process may have voted in or acknowledged. See
+docs/internals/identity.md.
 
 Invariant: a process votes under a new claim only after all other voters of its shards have persisted that claim.
 
@@ -166,16 +170,16 @@ def awaited(
     """Return the witnesses that must still respond before a takeover. `members` comes from the process's own disk.
 
     Every voter of the node's shards is required, because a voter that has not seen the claim could form a majority with
-    the original process. The original may also have joined a shard whose other voters have all not responded. If enough
-    members are missing to make that possible, they are required too. At least one witness is always required, unless
-    the node is the cluster's only voter.
+    the original process. Since the copy was made, the original may also have joined a shard that no response mentions,
+    because all its other voters are silent. If there are enough silent members for that, they are required too. At
+    least one witness is always required, unless the node is the cluster's only voter.
     """
     groups = _groups(own, testimonies)
     if not testimonies and groups.get(META_SHARD, ConfState()).voters != (node,):
         return set(members) - {node}
     if node in observers:
         return set()
-    # A copy may list former members.
+    # Prefer the witnesses' member lists, because an old copy of the directory may list former members.
     present = {member for one in testimonies for member in one.members} or set(members)
     silent = present - {node} - {one.witness for one in testimonies}
     beside = {voter for group in groups.values() if node in nodes_of(group) for voter in voters_of(group)}
@@ -194,8 +198,8 @@ def floors_of(
     """Compute the floors of a node's replicas from the witnesses that have accepted its claim.
 
     The voters' accounts suffice, because every vote went to a voter, and every entry came from a voter or must reach
-    one. If a leader counts on an entry that the copy lacks, the floor is one term higher. That ends the leader's term,
-    and so discards its view of its followers' progress.
+    one. If a leader has this node's acknowledgement of an entry that the copy lacks, the floor is one term higher. That
+    ends the leader's term, and so discards its record of its followers' progress.
     """
     groups = _groups(own, testimonies)
     held = {one.shard for one in own} | {shard for shard, group in groups.items() if node in nodes_of(group)}

@@ -1,11 +1,11 @@
-"""Predicts the gain of splitting a shard at a given key (a "cut"). PURE.
+"""Predicts the gain of splitting a shard at a given key (a "cut"), from a sample of its requests. PURE.
 
 The gain is the leader's current work divided by the work of the busier leader after the split. A commit that spans the
 cut costs more than before: its smaller part is first written as intents (provisional writes), and both leaders receive
 extra calls. A cut that divides most transactions therefore gains nothing, however evenly it divides the keys.
 
 A gain counts only if both the older and the newer half of the sample show it. That rules out monotonically increasing
-keys.
+keys, whose load would all go to the upper shard.
 """
 
 from __future__ import annotations

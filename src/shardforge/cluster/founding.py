@@ -77,14 +77,14 @@ def has_outgrown(other: Presence, cluster_id: str, node: NodeId, known: Collecti
 def is_second_cluster(caller: Presence, founder: bool, born_us: int, *, is_alone: bool) -> bool:
     """Whether this node mistakenly founded its own cluster at the address of a member of the caller's cluster.
 
-    Three conditions must hold:
+    If so, the node must stop. Three conditions must hold:
 
     - This node founded its cluster at its current address (`founder`). A node that `shardforge recover` rebuilt is not
-      a founder, so returning lost nodes cannot stop it.
+      a founder, so it keeps running when lost nodes return.
     - The caller is older than this node. The original cluster's founder is older than all members of the second
-      cluster, so they never stop it.
-    - This node's cluster has never grown (`is_alone`), or the caller's cluster has a controller. A caller without one
-      may be a leftover node of a destroyed cluster.
+      cluster, so their calls never stop it.
+    - This node's cluster has never grown (`is_alone`), or the caller's cluster has a controller. A caller without a
+      controller may be a leftover node of a destroyed cluster.
     """
     is_alive = bool(caller.controller and caller.born_us)
     return founder and caller.born_us < born_us and (is_alone or is_alive)

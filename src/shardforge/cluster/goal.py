@@ -60,7 +60,8 @@ def next_step(
 ) -> Step | None:
     """Return the shard's next step toward the goal, or None if the goal is reached or the shard must wait.
 
-    `match` and `last` show which replicas have caught up. `alive` lists the nodes that currently respond.
+    `match` has each replica's Raft match index, and `last` is the leader's last log index. `alive` lists the nodes that
+    currently respond.
     """
     if members.voters_outgoing or not goal.voters:
         return None

@@ -1,7 +1,8 @@
 """Finds unhealthy replicas and describes why: quarantined, corrupt, stopped, silent, stuck, or far behind.
 
-A replica is behind until it has applied the index that its leader had applied when the last sample was taken. A replica
-that keeps up under load is therefore never behind for long, however many entries it lacks.
+To measure lag, a check samples the leader's applied index, and times how long the replica takes to reach it. Only then
+is the next sample taken. A replica that keeps up under load is therefore never behind for long, however many entries it
+lacks.
 
 PURE: the caller passes in the time.
 """
@@ -63,7 +64,7 @@ class Health:
         """The replicas with unapplied entries: their applied index, and since when it has not advanced."""
         self._silent: set[NodeId] = set()
         self._with_node: set[tuple[ShardId, NodeId]] = set()
-        """Replicas that have been unhealthy ever since their node went silent. The node's own events cover them."""
+        """Replicas that have been unhealthy ever since their node went silent. Only the node's silence is reported."""
 
     def tick(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
         """Check every replica, and return descriptions of what has changed since the last check."""

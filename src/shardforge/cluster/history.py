@@ -2,11 +2,12 @@
 
 A *run* is the lifetime of one process on the disk. Its counter increases about once per second while logs are written.
 Every node stores the recent runs of every member. A disk that lacks a run or a count that a peer remembers has been
-rolled back, for example to a snapshot, and may have forgotten votes and acknowledged entries.
+rolled back, for example to a snapshot, and may have forgotten Raft votes and acknowledged entries.
 
-The node must then not vote until it has new *floors*: upper bounds on what it may have forgotten (`claims.py`). It may
-vote before the rollback is detected, so its history also lists its early votes (`Ballot`). Peers check them for lost
-commits (`Conflict`). See docs/internals/rollbacks.md.
+The node must then not vote until it has new *floors*: upper bounds on the terms and log positions that it may have
+forgotten (`claims.py`). But it may already have voted before the rollback was detected, and so helped to elect a leader
+that lacks commits. Its history therefore also lists the votes that it cast early in a run (`Ballot`). Peers check those
+for lost commits (`Conflict`). See docs/internals/rollbacks.md.
 
 Invariant: a node publishes a run or a count only after it is durable, so a crash never looks like a rollback.
 """
@@ -33,14 +34,17 @@ class Run(NamedTuple):
 
 
 class Ballot(NamedTuple):
-    """The shortest log for which a node voted in a shard, during a run that not every member had verified yet."""
+    """A node's votes in one shard during a run that not every member had verified yet.
+
+    Only the candidate with the shortest log is recorded.
+    """
 
     run: int
     shard: ShardId
     last: tuple[int, int]
     """The term and the index of the candidate's last entry."""
     floored: int = 0
-    """The voter's `History.floored` at the time of the vote. A later takeover changes only the history's value."""
+    """The voter's `History.floored` at the time of the vote. It stays fixed when the node later gets new floors."""
 
 
 class Conflict(NamedTuple):

@@ -97,7 +97,8 @@ def advanced(key: ClusterKey) -> ClusterKey:
 def rotation_goal(key: ClusterKey) -> int:
     """Return the step at which a newly requested rotation will end.
 
-    The new rotation starts after any that is in progress, because a former member may know that one's secret.
+    If a rotation is in progress, the new one starts after it, because a former member may already know the secret that
+    the current rotation introduces.
     """
     return key.step + -key.step % ROTATION_STEPS + ROTATION_STEPS
 

@@ -61,7 +61,7 @@ def transfers_of(
     transfers.
     """
     scales, lone = _Scales(view, shards), lone_shard(shards)
-    wanted: dict[NodeId, Transfer] = {}  # at most one per target, since each makes it busier
+    wanted: dict[NodeId, Transfer] = {}  # at most one per target, since each transfer makes its target busier
     for shard in sorted(shards, key=lambda shard: (-shard.load, shard.id)):
         leader, goal = shard.leader, goals.get(shard.id)
         if leader is None or leader not in view.sight.alive or leader in view.excluded:
@@ -151,9 +151,10 @@ class _Scales:
         return []
 
     def _helps(self, chain: Sequence[Transfer]) -> bool:
-        """Whether the sum of squared weights falls by more than noise could undo.
+        """Whether the chain improves the balance by more than measurement noise could undo.
 
-        For one transfer this is `worthwhile`.
+        Imbalance is the sum of the nodes' squared weights. For a single transfer, this test is the same as
+        `worthwhile`.
         """
         after: dict[NodeId, float] = {}
         for shard, source, target in chain:

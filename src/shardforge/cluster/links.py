@@ -1,9 +1,9 @@
 """Detects cut links between nodes, and distinguishes them from nodes that have stalled or stopped.
 
-Each node probes every other node in numbered rounds. Its report is piggybacked on its probes and responses, and other
-nodes relay it while it shows a problem. A round counts against a link only if no response came back over it although
-the other node is known to have completed a new round. A stalled node completes no rounds, so a stall is never mistaken
-for a cut.
+Each node probes every other node in numbered rounds. It piggybacks a report of the results on its probes and responses,
+and other nodes relay any report that shows a problem. A round counts against the link from A to B only if B did not
+respond to A, although B's reports show that it has completed a new round. A stalled node completes no rounds, so a
+stall is never mistaken for a cut.
 
 A cut link that works again is *on probation* for a while (`probation.py`). Both cut links and links on probation are
 *distrusted*, and messages take a *detour* through other nodes instead.
@@ -52,7 +52,10 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     distrusted: list[NodeId] = []
     """The nodes whose links are cut or on probation."""
     ended: int = 0
-    """The roster entry (incarnation) that the controller should remove because its node is excluded, or 0."""
+    """The incarnation (process number) that the controller should declare dead, or 0.
+
+    A node sets it when it is excluded from serving because of cut links (`exclusion.py`).
+    """
     condition: Condition | None = None
 
     @property

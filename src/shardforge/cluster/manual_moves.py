@@ -94,7 +94,7 @@ def scattering(
     free = {shard.id for shard in movable(view, shards, under_way)}
     working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
-    for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # each pass clears one replica per shard
+    for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # extra passes empty the reserved processes
         large = [shard for shard in shards if shard.id not in working]
         held = will_hold(large, goals, view.able)
         small = [shard for shard in shards if shard.id in working]

@@ -109,7 +109,10 @@ def taken_out(members: Collection[Member], member: Member) -> list[Member]:
 
 
 def like_its_machine(member: Member, members: Iterable[Member]) -> Member:
-    """Copy the observer flag from the machine's first process. Rows of earlier releases set it on all further ones."""
+    """Return the member with the observer flag of its machine's first process.
+
+    The stored flag may be wrong, because earlier releases marked every further process as an observer.
+    """
     first = next((one for one in members if one.id == member.machine), member)
     return replace(member, observer=first.observer)
 
@@ -122,8 +125,8 @@ def further(members: Iterable[Member], machine: NodeId) -> list[Member]:
 def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
     """Return the members that a new process replaces: those on its machine that have the same process number.
 
-    The new process would have reused their directory, so that directory must be gone. They are drained like any node,
-    so one that has a shard's only replica remains a member until its directory is restored.
+    If their data directory still existed, the new process would have reused it instead of joining. They are drained
+    like any node, so a member that has a shard's only replica stays until its directory is restored.
     """
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]

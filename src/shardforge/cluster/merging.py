@@ -1,7 +1,8 @@
 """Chooses adjacent shards to merge. PURE.
 
 Their combined size must be below a quarter of the split threshold, and their load far below what triggers a load-based
-split (`work.overloaded`). A manually created boundary is sticky: it remains until it is removed manually.
+split (`work.overloaded`), so that the result is not split again. A manually created boundary is *sticky*: it remains
+until it is removed manually.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Limits(NamedTuple):
     """The limits that a merge must stay within."""
 
     size: int
-    """The `size_limit`."""
+    """The size in bytes above which a shard is split (`size_limit.py`)."""
     load: float
     """`sharding.max_shard_load`."""
     free: Mapping[NodeId, int]

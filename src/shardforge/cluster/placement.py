@@ -154,7 +154,10 @@ class View:
         self._wanted = frozenset(self.observers - sight.down)
         most = min(META_VOTERS, len(self._firsts)) if machines_ever(members) >= META_VOTERS else factor
         self._meta_is_wider = 1 < factor < most and self._bears_loss(most) >= self._bears_loss(factor)
-        """Whether five voters (or four of them) survive the loss of every failure domain that `factor` voters do."""
+        """Whether the meta shard should have more than `factor` voters: five, or four while a machine is missing.
+
+        It should if they survive the loss of every failure domain that `factor` voters survive.
+        """
         self._meta_voters = most if self._meta_is_wider and most == META_VOTERS else factor
         counts = {factor, self._meta_voters, self._copies, most if self._meta_is_wider else factor}
         self.best = {count: self.crowding(choose(self, (), self.ready, count, {})) for count in counts}
@@ -181,8 +184,8 @@ class View:
     def fewest_voters(self, shard: ShardState) -> int:
         """Return the fewest voters that the shard may shrink to without a smaller quorum.
 
-        That is two if it has three voters, and four if it has five. An operator can go below that by lowering the
-        factor, or by removing a running machine without replacing it.
+        Three voters may shrink to two, as both need two acknowledgements. Likewise, five may shrink to four. An
+        operator can go below that by lowering the factor, or by removing a running machine without replacing it.
         """
         machines = {self.machine_of(NodeId(node)) for node in shard.members.voters}
         promised = max(self._promised, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
@@ -210,7 +213,8 @@ class View:
     def homes(self, shard: ShardState) -> frozenset[NodeId]:
         """Return the nodes that may vote in a shard.
 
-        Only a machine's first process can hold the meta shard, because the others need that shard to join and to leave.
+        Only a machine's first process can hold the meta shard, because its other processes need that shard to join and
+        to leave.
         """
         return self._firsts if shard.id == META_SHARD else self.able
 

@@ -28,11 +28,11 @@ from shardforge.ids import NodeId, ShardId
 REST_SECONDS = 60.0
 """The cooldown ("rest") during which a shard is left alone after a move, split or merge.
 
-Load has to be balanced sooner and in several steps, so after a load-balancing step the cooldown only prevents undoing
-that step.
+A step that balances load is an exception, because load has to be balanced quickly and in several steps. Its cooldown
+only prevents undoing that step.
 """
 WEIGHT_RESTS = 30
-"""The number of cooldown periods for which a shard that was moved for load keeps the weight that it had then.
+"""For this many cooldown periods, a shard that was moved for load counts as at least as loaded as it was then.
 
 Its request rate falls when a replica arrives on its readers' node, but would rise again if that replica left.
 """
@@ -178,7 +178,7 @@ class MoveTracker:
         return {*self._touched_at, *self.moving()}
 
     def calm(self, now: float) -> bool:
-        """Whether leaders can be balanced: no transfer is pending, and no short move is about to change the options."""
+        """Whether leaders can be balanced: no transfer is pending, and no recent move for load is about to finish."""
         spreading = (move.shard for move in self.under_way.values() if move in self._arrived)
         awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long bulk load
         return not awaited and all(now - self._progress[shard].began_at > QUICK_SECONDS for shard in spreading)
@@ -216,7 +216,7 @@ class Plan(NamedTuple):
     goals: dict[ShardId, Goal]
     """The goals of the misplaced shards that can take their next step now."""
     moves: list[Move]
-    """The moves that start now. They are also in `goals` and in the history."""
+    """The moves that start now. They are also in `goals` and in the `MoveTracker`."""
     transfers: list[Transfer]
     """The leader transfers that come before a shard's next step."""
 
@@ -230,7 +230,7 @@ def plan_of(
     *,
     balancing: bool = True,
 ) -> Plan:
-    """Plan one round, and record the moves that start in the history. Without `balancing`, plan only repairs.
+    """Plan one round, and record the new moves in `history`. Without `balancing`, plan only repairs.
 
     Balancing requires `shards` to contain all shards of the cluster.
     """

@@ -8,8 +8,9 @@ every shard. The tolerance band around the fair share is `threshold` times the m
 or push either node out of the band. It must also narrow the gap between the two nodes by more than the shard's size, so
 that the reverse move is not worthwhile even after some growth.
 
-A few large shards cannot balance many processes, but they are still balanced across the machines whose disks they fill.
-A move for a process never pushes machines further out of their band, so the two kinds of move cannot undo each other.
+A machine may run several processes, each of which is a node, and they share its disk. A few large shards cannot be
+spread evenly over many processes, so bytes are also balanced between whole machines. A move that balances processes
+never pushes machines further out of their band, so the two kinds of move cannot undo each other.
 
 A move starts only if all voters respond. The meta shard never moves for its size, because its leader is the controller.
 
@@ -247,7 +248,7 @@ class _Scales:
             # Give every shard one voter on an underfull node before any gets a second, so that leaders can move there
             # too.
             roomy = len(self._roomy.intersection(shard.members.voters))
-            # If the source is the leader, prefer the shard that makes the least load change leaders.
+            # Moving a leader's replica changes the shard's leader, so prefer the least load per byte.
             load = shard.load / size if shard.leader == source else 0.0
             return size > limit, roomy, load, size if size > limit else -size, shard.id
 

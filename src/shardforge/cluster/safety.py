@@ -1,8 +1,8 @@
-"""Decides from two status documents whether a machine has caught up, and whether it is safe to stop.
+"""Decides whether a machine has caught up, and whether it is safe to stop, as a rolling restart needs to know.
 
-Under load a follower always lacks some entries, so a replica counts as caught up when its log contains what the leader
-had applied in the earlier document. Both checks return a human-readable reason, or "" if they pass.
-docs/internals/restarts.md explains the rules.
+The input is two cluster status documents, taken shortly apart. Under load a follower always lacks some entries, so a
+replica counts as caught up when its log contains what the leader had applied in the earlier document. Both checks
+return a human-readable reason, or "" if they pass. docs/internals/restarts.md explains the rules.
 
 PURE.
 """

@@ -24,12 +24,12 @@ WORSE: Final = 4
 CONFIRMING_ROUNDS: Final = 3
 """The rounds for which a symptom must persist. If all nodes slow down at once, their vitals arrive within this time."""
 LAGS: Final = 5
-"""The approximate number of times that a sync or a probe waits for an event loop."""
+"""A sync or a probe waits for an event loop about this many times, so this multiple of the lag is tolerated."""
 SYNC_MS: Final = 100
 PAUSE_MS: Final = 8
 CORE_WAIT_MS: Final = 400
 ROUND_TRIP_MS: Final = 40
-"""Below each of these four limits, the measurement is harmless, however much better the other nodes are."""
+"""A measurement below its limit (this one or the three above) is harmless, however the other nodes compare."""
 SUSPECT_TRIP_MS: Final = ROUND_TRIP_MS // 4
 
 
@@ -93,7 +93,10 @@ def usual_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vi
 
 
 def symptom_of(own: Vitals, usual: Vitals) -> Symptom | None:
-    """The most severe respect in which a node is much worse than the majority. Its own workload never counts."""
+    """Return the most severe way in which a node is much worse than the majority, or None.
+
+    Slowness that is caused by the node's own workload is not a symptom.
+    """
     if _stands_out(own.sync, usual.sync, SYNC_MS + LAGS * own.lag):
         return Symptom(Cause.DISK, own.sync)
     if _stands_out(own.pause, usual.pause, PAUSE_MS):

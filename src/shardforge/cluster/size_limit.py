@@ -36,9 +36,10 @@ def size_limit(view: View, shards: Sequence[ShardState], configured: int, disks:
 
 
 class LowestLimit:
-    """Tracks the lowest limit of the past week, which merges use.
+    """Tracks the lowest size limit of the past week. Merges are decided by that limit instead of the current one.
 
-    Otherwise a table that is repeatedly created and dropped would make other shards merge and split.
+    Otherwise a table that is repeatedly created and dropped would change the limit, and make other shards merge and
+    split again and again.
     """
 
     def __init__(self) -> None:

@@ -1,8 +1,8 @@
-"""Decides when the cluster version is raised. PURE.
+"""Decides when the cluster version is raised after a rolling upgrade. PURE.
 
-The controller proposes a version once all members run a release that supports it. Each member then pins its data
-directory, so that older releases refuse to open it. The version is raised when all have done so. If a member is
-downgraded before it has pinned, the proposal is withdrawn, and the others can be downgraded again too.
+The controller proposes a version once all members run a release that supports it. Each member then *pins* its data
+directory: it marks the directory so that older releases refuse to open it. The version is raised when all have done so.
+If a member is downgraded before it has pinned, the proposal is withdrawn, and the others can be downgraded again too.
 """
 
 from __future__ import annotations

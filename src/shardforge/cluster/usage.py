@@ -21,7 +21,7 @@ SMOOTHING_SECONDS = 3.0
 STEADY_SHARE = 0.25
 """The load is steady while the measurements are within this fraction of the moving averages."""
 USER_SECONDS = 30.0
-"""A node becomes a shard's "user" by sending most of its requests for this long."""
+"""A node becomes a shard's "user", and so its preferred leader, by sending most of its requests for this long."""
 
 
 class ProcessUse(NamedTuple):
@@ -51,7 +51,7 @@ class Usage:
         self._sender_since: dict[ShardId, float] = {}
         self._now = now
         self.steady = True
-        """Whether shards can be compared. While the load is changing, they differ only by when they were measured."""
+        """Whether the total load is steady. While it changes, shards' rates differ by when they were measured."""
 
     def note(
         self, processes: Mapping[NodeId, ProcessUse], shards: Mapping[ShardId, ShardUse | None], now: float

@@ -1,7 +1,8 @@
 """Computes a node's vitals: recent latency measurements of its disk, its event loop and its links.
 
-Each probe round yields one sample of each kind. A vital is the mean of the recent samples excluding the worst one, so a
-single stall does not affect it, however long the stall was.
+`sickness.py` compares them between nodes to detect a node that is unusually slow. Each probe round yields one sample of
+each measurement. A vital is the mean of the recent samples excluding the worst one, so a single stall does not affect
+it, however long the stall was.
 
 PURE: the caller measures the times, which are in milliseconds.
 """

@@ -35,7 +35,7 @@ PRESSED = 0.5
 """While any process is at least this busy, heavily loaded shards are placed by load."""
 FULL = 0.85
 IDLE_CORES_MIN = 2.0
-"""The total idle time, in cores, that the other processes need for a split: for a second leader and its clients."""
+"""A split for load needs this many idle cores among the other processes, for a second leader and its clients."""
 BUSY_LOAD_MIN = 250.0
 """The request rate below which a shard is not split for a saturated leader.
 
@@ -151,8 +151,8 @@ def work_moves(
     moves: dict[ShardId, Move] = {}
 
     def is_useful(shard: ShardState, source: NodeId, gap: float) -> bool:
-        # Relieve the controller of a large shard by a leader transfer instead. Size balancing would undo a replica
-        # move.
+        # Ignore the controller's own load when moving a large shard, because size balancing would undo that move. A
+        # leader transfer relieves the controller instead.
         if shard.size_bytes >= balance.small_bytes and len(shard.members.voters) > 1:
             gap -= own.get(source, 0.0)
         return shard.id not in moves and gap > band and worthwhile(gap, weight[shard.id])

@@ -28,7 +28,7 @@ def check_append(log: RaftLog, message: Message) -> None:
 
 
 def check_entry(log: RaftLog, leader: int, index: int, term: int) -> None:
-    """Raise ConflictError if no log can have both this entry of the leader and the committed entries."""
+    """Raise ConflictError if the leader's entry at `index` with `term` contradicts the locally committed entries."""
     committed_term = log.term(log.committed)
     if not committed_term or not term:
         return

@@ -54,7 +54,8 @@ def _answer_stale(raft: Raft, message: Message) -> None:
     kind = message.kind
     config = raft.config
     if kind in (MessageKind.HEARTBEAT, MessageKind.APPEND):
-        # A node that raised its term while partitioned could neither win nor rejoin, so report its term to the leader.
+        # Tell the stale leader our term. Otherwise a node that raised its term while partitioned could neither win an
+        # election nor rejoin the group.
         if config.check_quorum or config.pre_vote:
             raft.respond_to_append(message.sender, 0)
     elif kind is MessageKind.PRE_VOTE:

@@ -108,9 +108,9 @@ def _campaign(raft: Raft, campaign: Campaign) -> None:
 def renew_leadership(raft: Raft) -> None:
     """Campaign for a new term to regain the lease that the leader gave up for a failed transfer.
 
-    The TIMEOUT_NOW message may be delayed arbitrarily, so in the current term the transfer target can still get itself
-    elected. Once a quorum has voted in the new term, it cannot. The promises that this campaign overrides were made to
-    this same leader.
+    The TIMEOUT_NOW message may be delayed arbitrarily, so while the current term lasts, the transfer target can still
+    get itself elected. Once a quorum has voted in the new term, it cannot. This campaign may safely override the
+    followers' promises, because they were made to this same leader.
 
     An abstaining leader steps down instead.
     """
@@ -170,9 +170,11 @@ def _learn_commit(raft: Raft, message: Message) -> bool:
 
 
 def can_vote(raft: Raft, message: Message) -> bool:
-    """Whether this node has no vote or leader yet, voted for the same candidate, or is asked for a future pre-vote.
+    """Whether this node is free to vote for the sender.
 
-    Learners vote when asked, because the candidate may learn of their promotion before they do.
+    It is if it already voted for the sender, if it has neither a vote nor a leader in this term, or if the request is a
+    pre-vote for a future term. Learners also vote when asked, because the candidate may learn of their promotion before
+    they do.
     """
     return (
         raft.vote == message.sender

@@ -4,8 +4,8 @@
     LogStorage only  | durable, cached   being written    not yet passed to the host
                      | for applying
 
-Entries stay in the tail until they are durable and have been passed to the state machine, so normally nothing is read
-back from storage.
+The *host* is the code that embeds the Raft member, and writes and applies its entries. Entries stay in the tail until
+they are durable and have been passed to the state machine, so normally nothing is read back from storage.
 
 Invariants: applied <= applying <= committed <= last_index, and offset <= stable <= handed. Committed entries are never
 replaced. The tail shadows any stored entries at or above `offset`, which may be about to be overwritten.

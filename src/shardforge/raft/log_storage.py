@@ -1,7 +1,8 @@
-"""Defines the read-only interface through which the core reads the log that the host has persisted.
+"""Defines the read-only interface through which the Raft core reads the persisted log.
 
-The host maintains this invariant: by the time it steps the responses of a storage-append message, the message's
-entries, hard state and snapshot are durable and visible through these methods.
+The *host*, which embeds the core and does its I/O, writes the log when the core sends it a storage-append message. It
+maintains this invariant: by the time it delivers that message's responses, the message's entries, hard state and
+snapshot are durable and visible through these methods.
 """
 
 from __future__ import annotations

@@ -50,5 +50,6 @@ def applied_to(raft: Raft, index: int, size: int) -> None:
     log.applied_to(max(log.applied, index), size)
     configuration = raft.tracker.configuration
     if configuration.auto_leave and raft.role is Role.LEADER and raft.log.applied >= raft.pending_conf_index:
-        # This is rejected during a transfer. The new leader then proposes it, or this one retries at a later apply.
+        # An empty change leaves the joint configuration. It is rejected during a leadership transfer. The new leader
+        # then proposes it, or this node retries after applying a later entry.
         leader.propose(raft, EntryKind.CONF_CHANGE, [b""])

@@ -95,8 +95,10 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
     `term` 0 marks a local message. `index` and `log_term` identify the entry before `entries`, a candidate's last
     entry, or the acknowledged index. `sent_at` is the send time on the leader's clock, which followers echo so that the
-    leader can compute its lease. With that echo the follower promises not to vote for `promised_us`.
-    Release 0.6 lacks that field: its leaders assume their own default promise plus `longer_us`, the extension that a
+    leader can compute its lease. With that echo the follower promises not to vote for the next `promised_us`
+    microseconds.
+
+    Release 0.6 lacks `promised_us`. Its leaders assume their own default promise plus `longer_us`, the extension that a
     follower grants to a distant leader.
     """
 

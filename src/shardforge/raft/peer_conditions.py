@@ -45,11 +45,17 @@ class PeerConditions:
         return max(usual, 2 * self.round_trip_ticks)
 
     def upgrade_margin_us(self) -> int:
-        """The extension of every promise while a leader may run release 0.6, whose lease lasts the whole timeout."""
+        """The time added to every promise while a leader may still run release 0.6.
+
+        Such a leader assumes that a promise lasts a whole election timeout.
+        """
         return 0 if self._gate.version > ClusterVersion.V0_6 else self._rest_of_timeout_us
 
     def assume_promise(self, until_us: int) -> int:
-        """Return the latest possible end of a forgotten promise that would end at `until_us` without extensions."""
+        """Return the latest possible end of a promise that was forgotten in a restart.
+
+        `until_us` is when the promise would end without extensions.
+        """
         return until_us + self.upgrade_margin_us() + LONGER_US_MAX
 
     def lengthen(self, leader: int, until_us: int) -> int:

@@ -184,7 +184,7 @@ class RawNode:
     def forget_leader(self) -> None:
         """Forget the leader without campaigning, so that this node can vote for another one immediately."""
         raft = self.raft
-        # Not with leases: a lease relies on this node's promise, whichever node it believes to be the leader.
+        # Do nothing if leases are enabled: the leader's lease relies on this node's promise not to vote.
         if raft.role is Role.FOLLOWER and not raft.config.election_timeout_us:
             raft.lead = NO_NODE
 
@@ -312,9 +312,9 @@ class RawNode:
     def _stored_response(self, ready: Ready) -> Message | None:
         """Build the response that marks the entire current tail as durable.
 
-        It covers more than this `Ready`'s entries. A response is ignored if the term has changed in the meantime,
-        because a later write may be replacing the entries that it reports. The next write's response must then cover
-        both.
+        It covers more than this `Ready`'s entries, because an earlier write's response may be ignored. That happens if
+        the term has changed in the meantime, since a later write may be replacing the entries that the response
+        reports.
         """
         raft = self.raft
         log = raft.log

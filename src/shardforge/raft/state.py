@@ -121,7 +121,7 @@ class Raft:
         self.leaderless_ticks = 0
         """The number of ticks since this node last heard from a leader or was the leader."""
         self.leaderless_terms = 0
-        """The number of terms that it has entered during `leaderless_ticks`."""
+        """The number of terms that this node has entered since it last heard from a leader or was the leader."""
         self.hurries = 0
         """The number of hurried campaigns left to try since the connection to the leader's node broke."""
         self.stands_in = 0
@@ -135,7 +135,7 @@ class Raft:
         """Whether a transfer began in this term, so that its target can be elected before the promises expire."""
         self.promised_until_us = 0
         self.longer_us = 0
-        """The extension of the last promise for a distant leader."""
+        """The time that was added to the last promise because the leader is distant."""
         self.promised_us = 0
         """The total duration of the last promise."""
         if not self.is_alone:

@@ -1,6 +1,7 @@
-"""Defines the key format of *claims*: locks by which a transaction exposes a value that it added (`txn.claims`).
+"""Defines the key format of *claims*: locks whose keys carry a value that the transaction has added (`txn.claims`).
 
-Claims that may conflict with each other share a key prefix, called their *guard*:
+Other transactions cannot read an uncommitted row, but they can list these locks, and so detect that a value of their
+own conflicts with it. Claims that may conflict with each other share a key prefix, called their *guard*:
 
     <guard> 0x00 <value> <transaction:8> <number:8> <length of the guard:4> "claim"
 

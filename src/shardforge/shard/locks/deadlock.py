@@ -1,7 +1,9 @@
 """Finds deadlocks, which are cycles in the waits-for graph, and chooses the wait at which to break each.
 
-A waiter has edges to the holders that block it. Only if there are none does it have edges to the waiters ahead of it,
-and then it can overtake them. So a transaction is aborted only if no reordering of the queues would break the cycle.
+A waiter has edges to the lock holders that block it. If no holder blocks it, it has edges to the waiters ahead of it in
+the queue instead. A cycle through such a wait is broken by letting the waiter *overtake*: move to the head of its
+queue. So a transaction is aborted only if no reordering of the queues would break the cycle.
+
 Local and cross-node detection use the same functions, and therefore choose the same victim.
 
 PURE.
@@ -16,7 +18,11 @@ from shardforge.ids import TxnId
 
 
 class Edge(NamedTuple):
-    """Outgoing waits-for edges: of a waiting transaction, a session to its transaction, or a lock to its holders."""
+    """The outgoing edges of one vertex of the waits-for graph.
+
+    They lead from a waiting transaction to its blockers, from a session to its transaction, or from a lock to its
+    holders.
+    """
 
     waiter: TxnId
     blockers: list[TxnId]

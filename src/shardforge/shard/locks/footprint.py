@@ -1,5 +1,8 @@
 """Computes *footprints*: a few spans that cover the keys of a large commit. PURE.
 
+A leader publishes its in-flight commits to other processes, whose readers must not miss them. For a large commit, it
+sends the footprint instead of the keys.
+
 A footprint is a flat sorted list of the spans' start and end keys, so it can be searched in the form in which it is
 sent. The bucket numbers of hashed tables are stripped, so that one span covers an index in all its buckets.
 

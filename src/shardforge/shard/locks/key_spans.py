@@ -1,5 +1,8 @@
 """Approximates any number of keys by a bounded set of spans, and defines locks on such spans. PURE.
 
+This bounds the memory needed to track the keys and locks of a very large transaction. When there are too many spans,
+the closest ones are merged.
+
 Invariant: the spans cover every key that was added. They may cover other keys too.
 """
 

@@ -77,7 +77,7 @@ class LockTable:
         self._rows: KeyTable[Hold | LockQueue[TxnId]] = KeyTable()
         """A row with one holder and no waiters is stored as a plain `Hold`, without a queue."""
         self._last: Hold = (TxnId(0), LockStrength.KEY_SHARE)
-        """The most recently created `Hold`. A transaction that locks many rows shares this object among them."""
+        """The most recently created `Hold`. It is reused, so that all rows locked by a transaction share one tuple."""
         self.waiting = 0
 
     def __len__(self) -> int:

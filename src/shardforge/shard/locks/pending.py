@@ -1,6 +1,7 @@
 """Tracks a shard's pending commits: the leader's in-memory state for each commit until it is in the engine.
 
-A `PendingCommit` covers all keys that one transaction is committing in this shard. A key moves through these states:
+Readers consult it so that they do not miss a commit that is still in flight. A `PendingCommit` covers all keys that one
+transaction is committing in this shard. A key moves through these states:
 
     free --> locked --> PREWRITTEN -----------------------------------------> free
                           |       the deciding entry is applied, or refused     ^
@@ -11,11 +12,11 @@ A `PendingCommit` covers all keys that one transaction is committing in this sha
 Readers wait while the key is PREWRITTEN, PREPARED or ENDING. Once it is COMMITTED they get the new value, and the next
 writer may lock and prewrite the key.
 
-A very large commit does not list its keys. It has *spans* instead, and its keys are those with one of its intents in
-these spans.
+A very large commit does not list its keys. It has *spans* instead, and its keys are those with one of its intents
+(provisional writes) in these spans.
 
 Invariant: a key has at most one undecided pending commit, because row locks exclude other writers (rule R1). So a
-reader that finds none can rely on the engine alone, and that check costs one dictionary lookup (rule R2).
+reader that finds no pending commit can rely on the engine alone, and that check costs one dictionary lookup (rule R2).
 
 PURE: waiters register callbacks.
 """
@@ -257,9 +258,9 @@ class Pending:
             self.watcher.prewritten(commit)
 
     def extend(self, commit: PendingCommit, keys: Collection[bytes]) -> bool:
-        """Add a pending commit on some of its keys. If any has another undecided commit, add none and return False.
+        """Add a pending commit on some of its keys. If any has another undecided commit, add nothing and return False.
 
-        Also return False if the tenure has ended since `open`. After False, `remove` clears the earlier batches.
+        Also return False if the leader has stepped down since `open`. After False, `remove` clears the earlier batches.
         """
         if self.commits.get(commit.txn) is not commit:
             return False
@@ -336,7 +337,7 @@ class Pending:
                 above = under if under is not commit else None
 
     def clear(self) -> None:
-        """Remove all pending commits at the end of the tenure. Their waiters are woken and retry."""
+        """Remove all pending commits when the leader steps down. Their waiters are woken and retry."""
         if self.watcher is not None:
             self.watcher.end()
         commits = list(self.commits.values())

@@ -16,7 +16,10 @@ from operator import attrgetter
 from typing import Final
 
 _END: Final = 1 << 61
-"""The last element of every position. A request inserted just before another replaces it with a smaller number."""
+"""The last element of every queue position. Positions are lists of integers, which sort in queue order.
+
+A request that is inserted just before another gets a position with a smaller number in that element's slot.
+"""
 _POSITION: Final = attrgetter("position")
 
 

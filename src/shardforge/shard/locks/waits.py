@@ -68,7 +68,7 @@ class Wait:
         blockers: list[TxnId] = []
         if overtakes:
             waiters = map(self._name_of, request.queue.waiters_against(request, every=False))
-            # All owners without a transaction map to 0.
+            # All owners without a transaction map to 0, so skip this waiter's own id to avoid an edge to itself.
             blockers += [waiter for waiter in waiters if waiter != self.txn]
         elif request.is_queued:
             holders = islice(request.queue.holders_against(request.owner, request.mode), holders_max)
@@ -157,7 +157,7 @@ class LockWaits:
     def lose(self, table: LockTable, error: DatabaseError) -> None:
         """Fail all waits in a lock table that is being discarded."""
         lost = [wait for wait in self.numbered.values() if wait.table is table]
-        for wait in lost:  # an ended wait stays in its queue, so that no waiter behind it is granted the lock
+        for wait in lost:  # end all waits first. They stay queued, so that no later waiter is granted the lock
             self.end(wait)
         for wait in lost:
             wait.fail(error)

@@ -4,11 +4,13 @@ RocksDB compacts only where there are many writes. Without writes, it would keep
 dropped tables and deleted rows indefinitely. So a compaction is requested:
 
     immediately   after a split
-    by bytes      when cleared spans make up an eighth of the files, or 8 MB; on a nearly full disk, after any
-    by count      when removed versions and intents number half of the remaining keys; on a nearly full disk, after any
-    when idle     for files dense with tombstones, which slow down scans; by count for small shards too; and if the
-                  files are small relative to the number of removed versions, which may have been the large ones
+    by bytes      when cleared spans make up an eighth of the files, or 8 MB
+    by count      when the number of removed versions and intents reaches half the number of remaining keys
+    when idle     for files dense with tombstones, which slow down scans; by count, even if the shard is small; and if
+                  the files are small relative to the number of removed versions, which may have been the large ones
     at startup    for files without live data, because a shutdown may have preceded one of the other triggers
+
+On a nearly full disk, any cleared span or removed key triggers a compaction.
 
 The counts survive restarts and snapshot transfers, because the files keep a tombstone for each removal until it is
 compacted.
@@ -79,7 +81,7 @@ class Compactor:
         self._applied = 0
         self._removed = 0
         self._removed_spans: dict[bytes, Bounds] = {}
-        """The smallest and the largest removed key of each kind."""
+        """The smallest and the largest removed engine key, by first byte (versions, intents and so on)."""
         self._sample = RemovedKeys()
         self._unjudged = 0
         """The number of keys removed since the last search for files dense with tombstones."""
@@ -118,7 +120,7 @@ class Compactor:
             self._task = spawn(self._run(), name=f"tidy-{self._machine.id}")
 
     def removed(self, keys: Sequence[bytes]) -> None:
-        """Record that these engine keys, all of one kind, were removed."""
+        """Record that these engine keys, which all have the same first byte, were removed."""
         kind = keys[0][:1]
         low, high = self._removed_spans.get(kind, (keys[0], keys[0]))
         self._removed += len(keys)

@@ -56,7 +56,7 @@ class LogCounters:
         self.syncs = 0
         self.sync_ns = 0
         self.longest_sync_ns = 0
-        """The most by which a sync was overdue since the last call of `Host.take_longest_sync_ns`."""
+        """The largest delay of a sync beyond a healthy disk's time, since the last `Host.take_longest_sync_ns`."""
 
 
 class ReplicaContext(NamedTuple):

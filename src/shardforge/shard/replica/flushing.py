@@ -27,7 +27,10 @@ from shardforge.storage.files import is_full
 from shardforge.storage.space import file_size
 
 CLEARED_BYTES = 1 << 20
-"""After a span is cleared, a flush is due once this many bytes are logged. Key lookups are slower until then."""
+"""After a span is cleared, a flush is due once this many bytes are logged.
+
+The span's range tombstone slows down key lookups until the flush.
+"""
 LOG_FLUSHES = 4
 """The log is truncated when it holds this many flushes' worth of bytes."""
 CATCH_UP_FLUSHES = 16
@@ -100,7 +103,7 @@ class Flusher:
         except (OSError, DatabaseError) as error:
             self.failed(error)
             if not (shrink and lacks_room(error)):
-                return  # otherwise truncate what earlier flushes covered, to make room for the next one
+                return  # otherwise truncate the already flushed entries, to make room for the next flush
         try:
             await self._cut_behind(self._flushed, shrink=shrink)
         except (OSError, DatabaseError) as error:
@@ -155,7 +158,7 @@ class Flusher:
         if lacks_room(error):
             self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
         elif isinstance(error, DamageError | EngineClosedError):
-            return  # the next entry triggers an engine replacement, or one has happened
+            return  # the next entry will trigger a replacement of the engine, or it was already replaced
         elif isinstance(error, DatabaseError):
             self._stop(error)
         else:

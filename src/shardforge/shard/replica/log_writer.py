@@ -1,4 +1,9 @@
-"""Performs one replica's log writes, one at a time, and records their metrics."""
+"""Performs one replica's Raft log writes, one at a time, and records their metrics.
+
+The replica's main loop appends entries, and then persists them in one of two ways. `sync` writes and syncs on a thread.
+`try_write` writes immediately and returns the file, so that the syncs of many replicas can be issued together
+(`passes`). A sync is *overdue* once it has taken longer than a healthy disk would need for its bytes.
+"""
 
 from __future__ import annotations
 

@@ -52,14 +52,17 @@ STEP_BYTES = limits.declare(__name__, "STEP_BYTES", 4 << 20, small=1000)
 RUN_BYTES = limits.declare(__name__, "RUN_BYTES", 32 * 1024, small=300)
 """A follower applies small entries in one batch, up to this many bytes."""
 WRITE_BYTES = 64
-"""The bytes charged per write, besides its value, in the batch sizes that the `WriteWatcher` receives.
+"""The size assumed for each write, in addition to its value, in the batch sizes reported to the `WriteWatcher`.
 
-Deletions and most index entries have no value.
+Without it, deletions and most index entries would count as nothing, because they have no value.
 """
 STOPPED_SECONDS = 0.005
 """The polling interval while the engine is throttling or stalling writes."""
 DEAD_SHARE_MAX = 0.75
-"""A snapshot is not sent as files if more than this fraction belongs to other shards, as it can after splits."""
+"""A snapshot is sent as pairs instead of files if more than this fraction of the files is other shards' data.
+
+That can be the case after splits.
+"""
 
 _LAST: Final = object()
 
@@ -104,7 +107,7 @@ class StateMachine:
         self._clock = context.clock
         self._blocking = context.blocking
         self._released = False
-        """Whether the engine and the log are closed. A replica that cannot be reopened is still asked for metrics."""
+        """Whether the engine and the log are closed. Metrics are still requested if reopening the replica fails."""
         self.installing = False
         """Whether a snapshot is replacing the engine. The engine must not be read meanwhile."""
         self.writing_in_steps = False
@@ -125,7 +128,7 @@ class StateMachine:
         self.sealed = is_sealed(self.engine)
         """Whether the shard rejects writes, because it is about to be merged into its neighbour."""
         self.gc_threshold = mvcc.gc_threshold(self.engine)
-        """A reader below this timestamp may miss removed versions, including those of dropped tables."""
+        """A read below this timestamp might need a removed version, possibly one of a dropped table."""
         self.ledger = ledger_of(self.engine)
         self.collected: int = self.ledger.collected
         """A copy of `ledger.collected`. Every read checks it, and compiled code accesses this field faster."""
@@ -218,8 +221,8 @@ class StateMachine:
         writes = self._batch(application, index)
         self._announce(application, index, writes)
         if application.has_pieces or _is_large(writes):  # writing a piece involves a sync
-            # Readers run before `_written`. If an intent is gone they must find its version, so make them read the
-            # engine.
+            # Readers can run before `_written` updates the caches. A reader that finds an intent gone must find the
+            # version that replaced it, so invalidate the cached keys now.
             self.cache.forget(application.keys)
             for versions in application.versions:
                 self.gaps.wrote(versions.writes)
@@ -346,7 +349,7 @@ class StateMachine:
         if application.merged:
             assert application.shard is not None, "it grew"
             self.descriptor = application.shard
-            self.cache.clear()  # it may have stale rows from an earlier time when the shard owned these keys
+            self.cache.clear()  # it may hold stale rows from when this shard last owned the absorbed keys
             self.gaps.clear()
         if application.files:  # the caches may have recorded that the files' keys have no rows
             self.cache.clear()
@@ -354,7 +357,7 @@ class StateMachine:
         for versions in application.versions:
             self.gaps.wrote(versions.writes)
             self.cache.wrote(versions, adds=not application.is_bulk)
-        if application.purged:  # a standby's comparison may reuse a dropped table's number
+        if application.purged:  # a standby cluster that compares all rows may reuse a dropped table's number
             self.cache.forget(application.purged)
         for account in application.purged_accounts:
             self.cache.forget_account(account)

@@ -182,7 +182,7 @@ class GroupMember:
         return self.core.raft
 
     def idle_us(self, now_us: int) -> int:
-        """Return how long the member has been awake with an unchanged log, as observed by calls to this method."""
+        """Return how long the member has been awake with an unchanged log. Changes are noticed only by this method."""
         if self._idle_index != self.last_index:
             self._idle_index, self._idle_since_us = self.last_index, now_us
         return now_us - self._idle_since_us
@@ -226,7 +226,7 @@ class GroupMember:
             # member that missed the removal must not win with its vote. A real voter receives its state first.
             return False
         if message.kind is MessageKind.HEARTBEAT and message.term >= self.term and 0 < self.last_index < message.commit:
-            # A heartbeat's commit index never exceeds what this replica has acknowledged.
+            # A heartbeat's commit index never exceeds what this replica has acknowledged, so the log has lost entries.
             raise DamageError(
                 f"its log ends at entry {self.last_index}, but it had entry {message.commit}: the disk is an old copy"
             )
@@ -247,7 +247,7 @@ class GroupMember:
         self._with.peers.add(self.id, messages)
 
     def tell_commits(self, node: int = NO_NODE) -> None:
-        """Send the commit index to one member or all now, because they are about to read or act on those entries."""
+        """Send the commit index now, to `node` or to all members, because they are about to need the entries."""
         if self._telling is not None and self.failure is None:
             self.core.at(self.now_us()).tell_commit(self._machine.applied, node)
             self._send_now()

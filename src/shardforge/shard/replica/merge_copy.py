@@ -34,7 +34,7 @@ KEYS_A_PAGE: Final = 4_000
 CHANGED_MAX: Final = 200_000
 """If more keys than this need resending, the writers are outpacing the copy, and it fails."""
 LATE_PAGES_MAX: Final = 1_000
-"""The maximum number of pages after the shard's last pair in which the copy must catch up with the changes."""
+"""The copy fails if it has not caught up with the changes this many pages after reading the shard's last pair."""
 VALUE_BYTES_MAX: Final = 8 << 20
 """The largest value that can be copied, because a value is logged in one piece."""
 
@@ -146,11 +146,11 @@ class MergeCopy:
 
 
 async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
-    """Return a command that clears the neighbour's span in the left shard's `engine`, sparing that shard's versions.
+    """Return a command that clears the neighbour's span in the left shard's `engine`, except for one key's versions.
 
-    Releases up to 0.6.0 accepted a shard boundary that has an existing key as its prefix. The left shard then stored
-    that key's later versions inside the neighbour's span. A replica created from a snapshot may lack those versions, so
-    the command also carries one page of the newest of them.
+    Releases up to 0.6.0 accepted a shard boundary that has an existing key as its prefix. That key belongs to the left
+    shard, but some of its versions sort after the boundary, inside the neighbour's span, and must not be cleared. A
+    replica created from a snapshot may lack those versions, so the command also carries one page of the newest of them.
     """
     at = clearing.span.start
     start, end = mvcc.versions_of(at, clearing.span.end)

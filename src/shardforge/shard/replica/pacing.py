@@ -1,8 +1,10 @@
 """Computes the *gap*: the minimum delay between two rounds of group commit (*turns*) in a process.
 
-The gap grows while the CPU core is saturated, so that more commits share each log entry. A gap is useless if all
-writers are already waiting long before it ends, as with a single writer that runs concurrently with a long query. So
-the gap also shrinks, unless a *late* command (one that arrives in the gap's second half) has joined other commands.
+The gap grows while the CPU core is saturated, so that more commits share each log entry, and shrinks when the core has
+spare time. It also shrinks when waiting gains nothing. For example, a long query may saturate the core while there is
+only one writer, whose commits cannot share an entry. Waiting counts as useful only if a *late* command, one that
+arrives in the gap's second half, has joined other commands.
+
 `turns` recomputes the gap at most once per `TICK_NS`.
 
 PURE.
@@ -40,5 +42,5 @@ def next_gap_ns(gap_ns: int, passed_ns: int, busy_share: float, *, late_company:
 
 
 def skips_turn(gap_ns: int, waited_ns: int, size: int, largest: int) -> bool:
-    """Whether a shard skips a turn: it has few commits compared with the busiest, and the next turn is soon enough."""
+    """Whether a shard skips a turn: it has few commits compared with the busiest, and can afford to wait."""
     return size * FEW < largest and waited_ns + gap_ns + STEP_NS <= GAP_NS_MAX

@@ -1,6 +1,7 @@
 """Runs a node's replicas in *passes*. In a pass, every replica with work advances, and their log syncs are batched.
 
-The syncs run concurrently, and the replicas resume together afterwards, so that their responses share frames too.
+The syncs run concurrently, and the replicas resume together afterwards, so that their responses to another node share
+one network frame too.
 
 Invariant: a pass starts only directly from the event loop, never nested in other work.
 """

@@ -1,4 +1,7 @@
-"""Tracks commands proposed for a shard's log. They queue up during a sync, and then share one entry.
+"""Tracks the commands proposed for a shard's log, from the proposal until the proposer learns the outcome.
+
+Proposals queue up while the log is being synced, and then share one Raft entry. A *deferred* proposal is not urgent,
+and waits to share the entry of a later proposal.
 
 Invariant: each proposal's `done` is called exactly once.
 """
@@ -23,7 +26,7 @@ class Proposal:
         self.command = command
         self.done = done
         self.stored = stored
-        """Called when the entry is durable on the leader before it is on a majority. It may never be called."""
+        """Called if the entry becomes durable on the leader before it is on a majority. Otherwise it is not called."""
 
 
 class Proposed:

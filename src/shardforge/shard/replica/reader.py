@@ -1,5 +1,8 @@
 """Reads rows from a replica's engine and row cache.
 
+The engine holds only applied commits. A *pending commit* is still in flight, and may yet add versions below the
+reader's timestamp.
+
 Invariant: a result is correct for the reader's timestamp if no pending commit affected its key at the time of the read.
 The caller must first check `knows` or `pending` (rule R2).
 """
@@ -69,7 +72,7 @@ class VersionReader:
         self.readable = readable
         self.gaps = gaps
         self.recent: RecentVersions | None = None
-        """Versions that a scan must overlay on the engine's. Only a reader of another process's replica has any."""
+        """Versions that a scan must overlay on the engine's. Set only when the replica belongs to another process."""
         self._outline = Outline(readable)
         self._cache = cache
 
@@ -84,7 +87,10 @@ class VersionReader:
 
     @abstractmethod
     def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
-        """Like `knows`, for all keys in a span. An iterator opened before this call sees them only if it is current."""
+        """Like `knows`, for all keys in a span.
+
+        An iterator that was opened before this call sees those commits only if it is still current.
+        """
 
     def stores_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
         """Like `knows_span`, for a caller that reads only the engine and ignores `recent`."""

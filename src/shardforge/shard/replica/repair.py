@@ -1,11 +1,12 @@
 """Rebuilds the corrupt files of a running replica. Its Raft group is unaffected, and its clients wait briefly.
 
-    data   fetch another member's current state, replay the local log on top of it, and swap it in as the engine
-    log    start a new segment, and remove the older ones once the engine has flushed their entries
+    corrupt data   fetch another member's current state, replay the local log on top of it, and swap it in as the engine
+    corrupt log    start a new segment, and remove the older ones once the engine has flushed their entries
 
-A voter's votes and acknowledged entries are in its log and in memory, so the replica stays a member of its group. If
-the repair fails or takes too long, the replica is replaced by a new one (`node.controller.replacement`). Steps that
-must run between two entries are run by the replica's main loop, the *pump*.
+Neither repair loses the replica's vote or the entries that it has acknowledged, since those are in its log and in
+memory. So the replica can stay a member of its group. If the repair fails or takes too long, the replica is replaced by
+a new one (`node.controller.replacement`). Steps that must run between two entries are run by the replica's main loop,
+the *pump*.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from shardforge.storage.engine import Engine, EngineError
 from shardforge.storage.files import NoSpaceError
 
 SECONDS_MAX: Final = 5.0
-"""If a repair takes longer, the replica is replaced. Readers of corrupt data wait twice as long."""
+"""If a repair takes longer, the replica is replaced. Readers of corrupt data wait up to twice this long."""
 FETCH_SECONDS_MAX: Final = 4 * SECONDS_MAX
 """The timeout for one attempt. If the node was partitioned, an attempt may wait for an entry that never arrives."""
 LAG_SECONDS_MAX: Final = SECONDS_MAX / 2
@@ -76,7 +77,7 @@ class Repair:
         """When the corruption that is being repaired was detected."""
         self._task: asyncio.Task[None] | None = None
         self._leaps = False
-        """Whether the pump is installing another state itself, in which case no fetch may start."""
+        """Whether the pump is itself installing a state (`leap` or `give_way`), in which case no fetch may start."""
         self._staged: Engine | None = None
         """Another member's state, waiting for the pump to install it."""
         self._taken: asyncio.Future[Engine] | None = None
@@ -297,7 +298,7 @@ class Repair:
     async def _renew_after_full_disk(self) -> None:
         try:
             await self.renew_engine()
-        # The log contains a split. The replica stops, and replays the split when it is reopened.
+        # The entries to replay include a split. The replica stops, and replays the split when it is reopened.
         except DamageError as error:
             raise EngineError(f"could not write data: the disk was full ({error.message})", "53100") from error
 

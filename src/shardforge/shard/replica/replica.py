@@ -55,7 +55,7 @@ _log = logging.getLogger("shardforge.shard")
 DEFER_SECONDS = 0.05
 """How long a deferred command waits for another command with which it can share an entry."""
 TURN_BYTES = 4 * 1024
-"""The pump yields after an entry larger than this. Such an entry may list 250 intents to read and write."""
+"""The pump yields after an entry larger than this. Even this size can list 250 intents to resolve."""
 
 
 class _Pump(enum.Enum):

@@ -8,10 +8,11 @@ so when a beat lists their group. A follower that cannot sleep refuses, which wa
 followers wake a few at a time and hold elections.
 
 Every beat lists all sleeping groups, so beats and their responses (*echoes*) may be lost, duplicated or reordered. The
-rules are in `raft.sleep`.
+conditions for sleeping and waking are in `raft.sleep`.
 
-Invariant: for each group that a beat lists and its echo does not refuse, the follower has made the same promise not to
-vote as it would have for a heartbeat.
+A follower that answers a heartbeat *promises* not to vote for some time, and a quorum of promises is the leader's
+lease. Invariant: for each group that a beat lists and its echo does not refuse, the follower has made the same promise
+as it would have for a heartbeat.
 """
 
 from __future__ import annotations
@@ -53,14 +54,14 @@ class _Link:
         self.named = b""
         """The encoded list of exactly these groups, as sent in a beat. Cleared on every change."""
         self.beat_us = 0
-        """When the followers' promise not to vote started. A leader stores the send time of the last answered beat."""
+        """On the followers' side, when their promise started. On the leader's, when the last answered beat was sent."""
         self.longer_us = self.promised_us = 0
         """The promise in the last echo, as in `Message`. Only the leader's side stores this."""
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
         self.waited_ticks = 0
-        """How long the followers have since waited for the meta shard's election."""
+        """How many ticks the followers have waited for the meta shard's election since suspecting the node."""
 
 
 class Sleep:
@@ -88,7 +89,7 @@ class Sleep:
         self._surroundings = surroundings
         self._find = find
         self._run = clock.wall_us()
-        """Identifies this process. Echoes for an earlier process refer to another clock and other groups."""
+        """Identifies this process, so that echoes meant for its predecessor, with another clock, are ignored."""
         self._owes_beats = False
         self._followers: dict[int, _Link] = {}
         self._leaders: dict[int, _Link] = {}

@@ -78,7 +78,7 @@ class Turns:
             self.want()
 
     def reopen(self) -> None:
-        """Reopen the last turn until `release`, for the commits whose timestamps have just arrived."""
+        """Reopen the last turn until `release`, so that commits that had to wait for their timestamps can join it."""
         self._open = True
 
     def release(self) -> None:
@@ -109,9 +109,9 @@ class Turns:
 
     def _tick(self, now_ns: int) -> None:
         share = 0.0
-        # A single entry that needs no messages costs less than idling through a gap.
+        # On a lone process whose turns have one entry each, an entry costs less than idling through a gap.
         is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
-        # The busy share matters only in this case. Skipping it otherwise saves a single client the system calls.
+        # The busy share matters only in this case. Not reading it otherwise saves system calls for a single client.
         if is_costly and self._late_company:
             before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
             share = (self._reading[1] - before[1]) / (now_ns - before[0])

@@ -45,9 +45,9 @@ ATTEMPTS = 4
 PAUSE_SECONDS = 0.25
 TAKEN_SECONDS = 0.5
 BESIDE_SECONDS = IDLE_SECONDS / 2
-"""The timeout for linking a local replica's files. A longer attempt would outlast the leader's pinned state.
+"""The timeout for hard-linking the files of a replica in another process on this machine.
 
-The leader's next announcement would then cancel it.
+A longer attempt would outlast the leader's pinned state, and the leader's next snapshot announcement would cancel it.
 """
 _UNREADABLE = ("XX001", "58030")
 """The SQLSTATEs for a corrupt file and for a disk read error."""
@@ -61,7 +61,7 @@ class RateLimiter:
     def __init__(self, bytes_per_second: float) -> None:
         self._rate = bytes_per_second
         self._free = 0.0
-        """When the bytes transferred so far are paid off at the configured rate."""
+        """The time at which the bytes transferred so far would be complete at the configured rate."""
 
     def wait(self, now: float) -> float:
         """Return how many seconds the next piece has to wait."""

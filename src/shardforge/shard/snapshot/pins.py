@@ -1,4 +1,9 @@
-"""Implements the sending side of a snapshot: keeps a replica's pinned states while other nodes pull them."""
+"""Implements the sending side of a snapshot: keeps a replica's pinned states while other nodes pull them.
+
+A *pinned* state is an engine snapshot with a number. The receiver quotes that number in each request, and pulls the
+state piece by piece, either as exported files or as key-value pairs (`transfer`). A state that is no longer pulled is
+released after a timeout.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +121,7 @@ class Pins:
         size = None if export is None else dict(export.files).get(name)
         if export is None or size is None or not 0 <= offset <= size:
             raise StorageError("the snapshot has no such file", "55000")
-        # A file with pieces of a load may have grown since it was listed.
+        # A file that holds the pieces of a bulk load may have grown since it was listed, so stop at the listed size.
         wanted = min(self._piece_bytes, size - offset)
         return await self._read(pinned, partial(_read_file, export, name, offset, wanted))
 
@@ -167,7 +172,7 @@ class Pins:
 async def _exported(exporter: Exporter, kind: str) -> Export | None:
     try:
         return await exporter(kind)
-    # Sending pairs needs no disk space, and no file that holds only removed data.
+    # Sending pairs may still work: it needs no disk space, and does not read files that hold only removed data.
     except (StorageError, OSError) as error:
         log.info("sending a snapshot as key-value pairs, because its files are unavailable: %s", error)
         return None

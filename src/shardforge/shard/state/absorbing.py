@@ -1,4 +1,8 @@
-"""Provides helpers for applying `Absorb` and `Merge`, which merge a shard's right neighbour into it. PURE."""
+"""Provides helpers for applying `Absorb` and `Merge`, which merge a shard's right neighbour into it.
+
+`Absorb` commands copy the neighbour's raw engine pairs through the left shard's log. `Merge` then extends the left
+shard's span over them. PURE.
+"""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ _APPLIED: Final = Outcome.APPLIED
 """Cached, because compiled code looks up an enum member on every use."""
 
 COMMITTED_KEYS_MANY = limits.declare(__name__, "COMMITTED_KEYS_MANY", 4000, small=3)
-"""A command with more writes consists mostly of index entries, which the cache does not need."""
+"""A command with more writes than this consists mostly of index entries, so its keys are not cached."""
 CLEARED_KEYS_MAX = limits.declare(__name__, "CLEARED_KEYS_MAX", 2000, small=5)
 """Up to this many versions are deleted individually, since a range tombstone needs a flush and ends all mirrors."""
 RESOLVED_BYTES_MANY = limits.declare(__name__, "RESOLVED_BYTES_MANY", 4096, small=100)
@@ -98,7 +98,7 @@ type Prepared = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
 
 
 def nothing_prepared(_: TxnId) -> None:
-    """Return None for every transaction. A replica that does not lead has no intents in memory."""
+    """Return None for every transaction. Only the leader keeps intents in memory."""
 
 
 class Application:
@@ -168,7 +168,7 @@ class Application:
         self.removed: list[Sequence[bytes]] = []
         """The engine keys that this entry removes, in one list per kind. They count towards a compaction."""
         self.promised = 0
-        """The change in the total size of intent values, which are written again on resolution."""
+        """The change in the total bytes of intent values. Resolving the intents will write these bytes again."""
         self.ledger: Ledger | None = None
         """The new ledger, if this entry changes it."""
 
@@ -180,7 +180,7 @@ class Application:
 
     def finish(self, index: int) -> list[Write | Versions]:
         """Return the batch, including the applied state."""
-        # RocksDB copies a batch when it grows, so small writes go before any large value.
+        # RocksDB copies a batch whenever it grows, so this small write goes before any large value.
         self.batch.insert(0, mvcc.put_applied(encode_applied(self.state(index))))
         return self.batch
 

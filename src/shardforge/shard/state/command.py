@@ -116,7 +116,7 @@ class Forget(msgspec.Struct, frozen=True, array_like=True, tag=6):
 class Collect(msgspec.Struct, frozen=True, array_like=True, tag=7):
     engine_keys: Sequence[bytes]
     horizon: Timestamp = Timestamp(0)
-    """Readers below this timestamp may miss the removed versions."""
+    """A read below this timestamp might need one of the removed versions."""
     deletions_since: Timestamp = Timestamp(0)
     """The keys of tombstones after this timestamp are retained for the next backup. If 0, none are."""
 
@@ -131,7 +131,7 @@ class Clear(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
     spans: Sequence[tuple[bytes, bytes]]
     horizon: Timestamp = Timestamp(0)
-    """Readers below this timestamp may miss the removed versions."""
+    """A read below this timestamp might need one of the removed versions."""
 
 
 class Split(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -199,7 +199,10 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """A part of a sorted file of versions that either commit together with the file, or are not yet reachable."""
+    """A part of a sorted file of versions.
+
+    Either the versions commit together with the file, or no query can reach them yet.
+    """
 
     term: int
     first: bytes
@@ -293,7 +296,7 @@ Numbered = (
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Commands numbered consecutively from `first`. It is no longer proposed, but old logs must still be applied."""
+    """Commands numbered consecutively from `first`. Runs are no longer proposed, but occur in old logs."""
 
     merge_attempt: int
     first: int
@@ -301,7 +304,10 @@ class Run(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Miss(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Records that processes lost their locks by not responding to a leader, and removes such records for `dead`."""
+    """Records the processes that lost their locks because they did not answer a leader's lock reclaim.
+
+    The earlier records of the processes in `dead` are removed.
+    """
 
     lock_epoch: Timestamp
     incarnations: Sequence[int]
@@ -392,7 +398,7 @@ _applied_decoder = msgspec.msgpack.Decoder(Applied)
 
 WINDOW_ANCHOR = meta_key("oracle", "window")
 WINDOW_RECORD = TxnId(0)
-"""The transaction id under which the oracle's window is stored. No real transaction has it."""
+"""The transaction id of the record that holds the timestamp oracle's upper bound. No real transaction has it."""
 
 
 def split_in(commands: Sequence[Command]) -> Split | None:
@@ -401,7 +407,7 @@ def split_in(commands: Sequence[Command]) -> Split | None:
 
 
 _WITH_PIECE_BYTES: Final = 1 << 20
-"""An entry of at least this size contains only a piece."""
+"""An entry of at least this size holds only a `Piece`, so it need not be searched for `INGEST_MARK`."""
 
 
 def may_ingest(data: bytes) -> bool:

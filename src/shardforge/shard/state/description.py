@@ -29,7 +29,7 @@ def put_description(shard: ShardDescriptor, *, sealed: bool = False) -> Write:
 
 
 def described(reader: Reader, made: ShardDescriptor) -> ShardDescriptor:
-    """Return `made` updated with the description stored in the engine, or unchanged if there is none."""
+    """Return the descriptor `made`, updated from the description in the engine if one is stored."""
     data = mvcc.description(reader)
     if data is None:
         return made

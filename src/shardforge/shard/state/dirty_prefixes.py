@@ -1,8 +1,11 @@
-"""Tracks where a shard may contain garbage, as the *dirty* prefixes of recently written keys. PURE.
+"""Tracks where a shard may contain garbage, so that garbage collection need not scan the whole shard. PURE.
 
-Applying a write does not check whether it replaces a version, because that would need a read. So every write marks its
-key's prefix as dirty in the `recent` generation. The leader tracks the actual garbage. Once the `older` generation has
-none left, the leader's `Age` command drops it, and the recent generation becomes the older one.
+Garbage is replaced versions and tombstones. Applying a write does not check whether it replaces a version, because that
+would need a read. So every write marks its key's prefix as *dirty*.
+
+There are two generations of dirty prefixes, and writes add to the `recent` one. The leader tracks the actual garbage.
+Once the `older` generation has no garbage left, the leader's `Age` command drops it, and the recent generation becomes
+the older one.
 
 A generation has a bounded number of prefixes. Beyond that bound they are shortened, so that each covers more keys.
 
@@ -55,7 +58,7 @@ class DirtyPrefixes:
         They are kept separately, so that adding one does not copy the rest.
         """
         self.lengths = lengths
-        """The length of new prefixes, indexed by first byte. Each kind of key has its own, as their layouts differ."""
+        """The length to which new prefixes are cut, indexed by the key's first byte, which determines its layout."""
         self.is_wide = is_wide
         """Whether the recent prefixes may cover many more keys than there are prefixes."""
 
@@ -171,7 +174,10 @@ def _cut(prefixes: Iterable[bytes], lengths: bytes) -> frozenset[bytes]:
 
 
 def _halved(prefixes: frozenset[bytes], lengths: bytes) -> tuple[frozenset[bytes], bytes]:
-    """Shorten the prefixes of the most frequent kind, byte by byte, until at most half of `PREFIXES_MAX` remain."""
+    """Shorten prefixes byte by byte until at most half of `PREFIXES_MAX` remain.
+
+    Each step shortens the prefixes that start with the most frequent first byte.
+    """
     shorter = bytearray(lengths)
     while len(prefixes) > PREFIXES_MAX // 2:
         counts = Counter([prefix[0] for prefix in prefixes if prefix])

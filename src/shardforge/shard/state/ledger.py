@@ -1,4 +1,8 @@
-"""Defines the *ledger*: replicated state, other than rows, that a shard's leaders pass on to their successors. PURE."""
+"""Defines the *ledger*: replicated state, other than rows, that a shard's leaders pass on to their successors.
+
+From the ledger, a new leader learns how far garbage collection has advanced and which processes have lost their locks.
+The meta shard's ledger also holds the roster of live processes. PURE.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ class Ledger(msgspec.Struct, frozen=True, array_like=True):
     """One shard's ledger. A split copies it, and a merge combines two."""
 
     collected: Timestamp = Timestamp(0)
-    """A reader below this timestamp may miss versions of tables that still exist."""
+    """A read below this timestamp might need a garbage-collected version of a table that still exists."""
     missed: dict[int, Timestamp] = {}
     """For each process, the last lock reclaim (a leader's request for its locks) that it failed to answer.
 
@@ -50,7 +54,8 @@ _decode = msgspec.msgpack.Decoder(Ledger).decode
 def ledger_of(reader: Reader) -> Ledger:
     """Load the ledger from an engine.
 
-    Data from earlier releases has none. Its GC threshold is used instead, which also counts dropped tables.
+    Data from earlier releases has no ledger. `collected` is then the engine's GC threshold, which also counts the
+    removal of dropped tables.
     """
     data = reader.get(mvcc.LEDGER_KEY)
     return Ledger(mvcc.gc_threshold(reader)) if data is None else _decode(data)

@@ -24,7 +24,7 @@ from shardforge.storage.engine import Reader, Write
 from shardforge.storage.past_damage import read_past
 
 BYTES_MAX: Final = limits.declare(__name__, "BYTES_MAX", 64 << 10, small=300)
-"""A larger transaction is resolved in steps, and each step would rewrite the rest of its parcel."""
+"""The maximum size of a parcel. A larger transaction is resolved in steps, each of which would rewrite it."""
 _READ_AT_ONCE: Final = 1000
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -1,12 +1,13 @@
-"""Records a replica's recently applied terms, so that it can prove that it descends from an earlier state. PURE.
+"""Records a replica's recently applied Raft terms, to prove that no commit was lost since an earlier state. PURE.
 
-A *mark* identifies such an earlier state. A timestamp alone cannot: a shard loses commits when its disks are rolled
-back, when it is salvaged or recovered, or when the power fails without `fsync`, and it then continues with later
-timestamps. A term and an index identify a state within one history, but two histories may reuse them. So each term also
-has a *stamp*, the timestamp of its first version.
+A caller takes a *mark* of the current state (`mark_of`), and later asks whether the shard's history still includes that
+state (`has_passed`). A timestamp alone cannot serve as a mark: a shard loses commits when its disks are rolled back,
+when it is salvaged or recovered, or when the power fails without `fsync`, and it then continues with later timestamps.
+A term and an index identify a state within one history, but two histories may reuse them. So each term also has a
+*stamp*, the timestamp of the first row version written in that term.
 
-Replicas that apply the same entries record the same terms, so any of them can verify a mark. A replica that lacks the
-information rejects the mark.
+Replicas that apply the same entries record the same terms, so any of them can verify a mark. A replica that has no
+record of the mark's term rejects the mark.
 """
 
 from __future__ import annotations

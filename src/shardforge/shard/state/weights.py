@@ -29,9 +29,9 @@ from shardforge.shard.state.command import (
 )
 
 LARGE: Final = limits.declare(__name__, "LARGE", 4_000, small=3)
-"""A transaction with more writes than this streams them first, so that its commit does not delay others."""
+"""A transaction with more writes streams them to the shards ahead of its commit, so as not to delay others."""
 DENSE: Final = 4 * LARGE
-"""A *dense* transaction has up to this many writes, and does not stream them (`CommitProcess._is_dense`)."""
+"""A *dense* transaction may have up to this many writes without streaming (`CommitProcess._is_dense`)."""
 COMMAND_BYTES_MAX = limits.declare(__name__, "COMMAND_BYTES_MAX", 1 << 18, small=2000)
 """The approximate size of the commands into which a transaction's writes in one shard are split.
 
@@ -45,8 +45,9 @@ _ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve
 def fits_one_command(writes: Sequence[KeyValue]) -> bool:
     """Whether `chunks` would leave the writes in one piece. The largest value is ignored, as it cannot be split.
 
-    Split writes become intents first, which doubles their cost. So an unsplit command may have several commands' worth
-    of bytes. It may not have more writes, because their number determines how long it takes to apply.
+    Writes that are split over several commands must be stored as intents first, which doubles their cost. To avoid
+    that, a single command may hold several times `COMMAND_BYTES_MAX`. The limit on the number of writes is not relaxed,
+    because that number determines how long the command takes to apply.
     """
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
@@ -125,7 +126,10 @@ def assembles(commands: Sequence[Command]) -> bool:
 
 
 def are_ordinary(commands: Sequence[Command]) -> bool:
-    """Whether the commands can share a batch with other entries: they only write pairs, and see earlier writes."""
+    """Whether the commands can share an engine batch with those of other entries.
+
+    Such commands only write key-value pairs, and take the batch's earlier writes into account.
+    """
     return all(type(one) in _ORDINARY or (isinstance(one, Run) and are_ordinary(one.commands)) for one in commands)
 
 
