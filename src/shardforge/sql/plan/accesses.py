@@ -1,4 +1,9 @@
-"""Defines `Access`, which describes the index that a scan uses and the parts of it that the scan reads."""
+"""Defines `Access`, which describes the index that a scan uses and the parts of it that the scan reads.
+
+The modules in `paths` derive an `Access` from a query's conditions, and the executor turns it into key spans. It holds
+expressions instead of values, because parameters and outer rows are known only at run time. For an index on (a, b), `a
+= $1 AND b > $2` becomes one `Match` and a lower `Bound`.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,11 @@ class Bound(NamedTuple):
 
 
 class Region(NamedTuple):
-    """A condition such as `&&` between a key column and a value or, if `many`, any element of an array."""
+    """An overlap or containment condition, such as `&&`, between a key column and a value.
+
+    `relation` is the kind of overlap or containment, not a table. If `many`, the value is an array, and any of its
+    elements may match.
+    """
 
     relation: Relation
     value: Expression
@@ -86,9 +95,9 @@ class Access:
     arms: tuple[Access, ...] = ()
     """For an index union: the accesses whose rows are combined without duplicates. `index` is the primary index."""
     only_if: Expression | None = None
-    """For a union arm, a precondition.
+    """For an arm of an index union, a precondition.
 
-    If it is not true, the arm finds nothing and skips its values, which may fail.
+    If it is not true, the arm returns no rows and its key expressions are not evaluated, because they might fail.
     """
     within: Access | None = None
     """For a union or an inverted index search: spans of the primary index. Rows outside them need not be fetched."""
@@ -112,9 +121,10 @@ class Access:
 
 
 class Count(NamedTuple):
-    """A run-time test by which a `nodes.Lead` chooses its join plan number `plan`.
+    """A run-time test by which a `nodes.Lead` chooses among its alternative join plans.
 
-    If `accesses` have `most` entries in total, that plan is estimated to cost half as much as the default plan.
+    The executor counts the index entries of `accesses`. If there are at most `most` in total, the plan number `plan` is
+    estimated to cost no more than half as much as the default plan.
     """
 
     accesses: tuple[tuple[Table, Access], ...]

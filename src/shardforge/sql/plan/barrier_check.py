@@ -1,6 +1,8 @@
 """Verifies that a finished plan evaluates no expression from above a security barrier on rows the barrier hides.
 
-A barrier is a row security policy or a `security_barrier` view. The planner runs this check on every plan that has one.
+A barrier is a row security policy or a `security_barrier` view. If a user's `WHERE 1 / (salary - 100) > 0` ran before
+the policy's condition, a division error would reveal a hidden salary. The planner runs this check on every plan with a
+barrier, so that a planner bug causes an error instead of a leak.
 
 A row is *pending* for a barrier from the scan that reads it up to the node that is marked as having cleared that
 barrier. An operation on pending rows must be leakproof, or must occur below that barrier in the bound statement. This
@@ -145,10 +147,10 @@ class _Barrier:
         deciding = self._closure(walk.references(others))
         self._anywhere = self._operations((others, [value for column, value in outputs if column in deciding]))
         self._as_output = self._operations(outputs)
-        """The operations in the outputs below the barrier.
+        """The operations in the select lists below the barrier.
 
-        If only the outer query uses such an output, it is allowed only in a select list. A sort on it would come from
-        above the barrier.
+        An output that nothing below the barrier uses may be computed on pending rows only in a select list. If it
+        appears in a sort key, for example, that sort was pushed down from above the barrier.
         """
         self.has_exists = any(isinstance(part, tree.Subquery) and part.kind == "exists" for part in parts)
 

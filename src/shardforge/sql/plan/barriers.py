@@ -50,7 +50,8 @@ def hides_rows(statement: tree.BoundStatement) -> bool:
 def cleared[Plan: Node](plan: Plan, barrier: int) -> Plan:
     """Return the plan of a barrier's input, marked as having passed the barrier.
 
-    The mark extends down to the topmost node that drops rows, because later planning steps replace the nodes above it.
+    The mark is set on every node from the root down to the first node that can drop rows. Marking only the root would
+    not be enough, because later planning steps replace the upper nodes.
     """
     inputs = {name: _cleared_field(getattr(plan, name), barrier) for name in _SAME_ROWS.get(type(plan), ())}
     return replace(plan, cleared=(*plan.cleared, barrier), **inputs)

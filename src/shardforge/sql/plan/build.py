@@ -1,8 +1,9 @@
-"""Builds the physical plan from the rewritten tree.
+"""Builds the physical plan from the logical tree, after the rewrite rules have run.
 
-`Builder.build` recurses from the top. Each relation is planned for the sort order and the number of rows that its
-parent needs (`costs.Requirements`), so a parent can request several plans of one input and compare them. Scans, joins,
-sorts, groups and windows are delegated to their own modules.
+`Builder.build` recurses from the top. Each relation (a node of the logical tree) is planned for the sort order and the
+number of rows that its parent needs (`costs.Requirements`), so a parent can request several plans of one input and
+compare them. For example, ORDER BY with LIMIT compares a plan that reads an index in order with one that sorts. Scans,
+joins, sorts, groups and windows are delegated to their own modules.
 
 A *barrier* is a row security policy or a `security_barrier` view. A *rival* is an alternative plan that execution may
 switch to.
@@ -188,7 +189,7 @@ class Builder:
         while down := (keys := BarrierKeys(down, barrier)).comparisons:
             share = self.estimates.share([part for part in conditions if part not in down])
             narrowed, off = push_below(barrier, down), self._off
-            self._off = off | {"rival_indexes", "rival_joins"}  # a rival's start would depend on hidden rows
+            self._off = off | {"rival_indexes", "rival_joins"}  # a switch of plans would depend on hidden rows
             plan, self._off = self.build(narrowed, Requirements(want.order, want.rows / max(share, 1e-9))), off
             plan = keys.without_filters(plan)
             if late := keys.run_by_rows(narrowed, plan):
@@ -455,7 +456,7 @@ class Builder:
         columns = tuple(output.column for output in bound.returning or ())
         bound = self._prepared(bound, of_merge=of_merge)
         source = self.root(bound.source)
-        # Plan these after the source, because they may read the WITH queries at its top.
+        # Plan RETURNING and the checks after the source, because they may read the source's WITH queries.
         returning, given = returning_plan(self, bound)
         change = self.changes.of_statement(bound)
         if isinstance(bound, tree.Insert):

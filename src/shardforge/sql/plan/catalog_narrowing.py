@@ -1,7 +1,11 @@
 """Narrows the scan of a catalog table to the relations that its conditions can match.
 
-`WHERE attrelid = 16400` needs the columns of only one table, and `WHERE table_schema = 'a'` those of one schema. Rows
-that do not describe such relations, for example those of PostgreSQL's built-in objects, are always scanned. The
+The rows of pg_catalog and information_schema are generated from the catalog snapshot, which is slow with many tables.
+But `WHERE attrelid = 16400` needs the columns of only one table, and `WHERE table_schema = 'a'` those of one schema.
+This module lists the columns that allow such narrowing, each with a *finder*: a function that maps the column's value
+to the relations whose rows must be generated.
+
+Rows that do not describe such relations, for example those of PostgreSQL's built-in objects, are always scanned. The
 conditions are rechecked afterwards, so the narrowing may return more relations than necessary.
 """
 
@@ -31,7 +35,7 @@ def _commented(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
 
 
 def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    """Find the table that has this oid or index, and the tables whose foreign keys reference it."""
+    """Find the table that has this oid, or an index with this oid, and the tables whose foreign keys reference it."""
     if not oid:  # matches all constraints that reference nothing
         return None
     own = tuple(_own(snapshot, oid))
@@ -163,7 +167,10 @@ SCHEMA_COLUMNS: Final[dict[str, tuple[str, ...]]] = {
 """The columns that hold the schema name or schema oid of the relation that a row describes."""
 
 VISIBLE: Final[dict[str, Finder]] = {"pg_table_is_visible": _own, "pg_type_is_visible": _of_type}
-"""Functions that are true only for relations in the search path, when applied to a column that has this finder."""
+"""Functions that are true only for relations in the search path.
+
+Such a call narrows a scan to those schemas if its argument is a column that has the finder listed here.
+"""
 
 KEYS: Final = frozenset(
     {

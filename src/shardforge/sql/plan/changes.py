@@ -1,7 +1,9 @@
-"""Binds what a write to a table has to enforce: its constraints, and the foreign keys from and to it.
+"""Prepares what a write to a table has to enforce: its constraints, and the foreign keys from and to it.
 
-The result is a `TableChange` for the statement's target. It links to those of the target's partitions, and of the
-tables that foreign key actions can modify.
+The catalog stores checks, generated columns and index expressions as SQL text. They are bound here once per plan, and
+collected in a `TableChange` (a "change" below), which the executor applies to each row that it writes. The change of
+the statement's target links to those of the target's partitions, and of the tables that foreign key actions such as ON
+DELETE CASCADE can modify.
 """
 
 from __future__ import annotations
@@ -76,7 +78,10 @@ class ChangePlanner:
     def __init__(
         self, catalog: CatalogSnapshot, *, replica: bool = False, changed: Mapping[int, Kept] | None = None
     ) -> None:
-        """`changed` lists the partitions that the statement needs, by table. Foreign key actions get all partitions."""
+        """`changed` maps a table's oid to the partitions that the statement may write to.
+
+        Foreign key actions are planned for all partitions. `replica` means that session_replication_role is `replica`.
+        """
         self._changed = changed or {}
         self._catalog = catalog
         self._replica = replica
@@ -317,7 +322,10 @@ class ChangePlanner:
             whole = above
 
     def _keys_to(self, table: Table) -> Iterator[tuple[Table, ForeignKey]]:
-        """Yield (referencing table, foreign key). A partitioned table's key represents those its partitions inherit."""
+        """Yield (referencing table, foreign key) for each enforced key that references `table`.
+
+        A key that a partition inherits is skipped, because the key of its partitioned table covers it.
+        """
         for oid in table.referenced_by:
             source = self._catalog.table_by_id(oid)
             if source is not None:

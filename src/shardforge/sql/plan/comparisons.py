@@ -1,4 +1,9 @@
-"""Recognizes the comparison functions of btree and hash operator families, and analyzes conditions that use them."""
+"""Recognizes the comparison functions of btree and hash operator families, and analyzes conditions that use them.
+
+In a bound tree, `a < b` is only a call of a function oid. The planner uses this module to recover the operator, in
+order to derive index bounds, hash join keys and selectivities. The module also decides which conditions are leakproof,
+and may therefore be evaluated on rows that row security hides.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,7 @@ _FLIPPED = {
     GREATER: LESS,
 }
 _IN_BYTE_ORDER = {"~<~": LESS, "~<=~": LESS_EQUAL, "~>=~": GREATER_EQUAL, "~>~": GREATER}
-"""The operators of the pattern operator classes. They use no collation keys, so they equal `<` and so on under "C"."""
+"""The operators of the pattern operator classes. They compare bytes, as `<` and the others do under COLLATE "C"."""
 _INFALLIBLE = (tree.Param, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Relabel)
 _UNOBSERVABLE = (*_INFALLIBLE, tree.ColumnRef, tree.CollationKey, tree.Coalesce)
 _SILENT = frozenset(
@@ -200,7 +205,10 @@ def without_relabel(expression: Expression) -> Expression:
 
 
 def without_key(expression: Expression) -> tuple[Expression, str]:
-    """Unwrap a deterministic collation key into (value, collation). Any other expression gets "", for byte order."""
+    """Unwrap the sort key of a deterministic collation into (value, collation).
+
+    Any other expression is returned unchanged with the collation "", which means byte order.
+    """
     if type(expression) is tree.CollationKey and is_deterministic(expression.order) and not expression.fields:
         return expression.arg, expression.order
     return expression, ""

@@ -80,7 +80,10 @@ def constant_calls(bound: tree.BoundStatement) -> list[tree.Call]:
 
 
 def _is_over_param(call: tree.Call) -> bool:
-    """Whether a call may be constant and has a parameter argument. Each result of `constant_calls` contains one."""
+    """Whether a call may be constant and has a parameter argument.
+
+    This is a quick precheck: every call that `constant_calls` finds is, or contains, such a call.
+    """
     kinds = set(map(type, call.args))
     return tree.Param in kinds and kinds <= {tree.Param, tree.Const, tree.Call} and _function(call) is not None
 
@@ -172,7 +175,7 @@ class GivenConstants:
                 for compute in some:
                     compute(params)
         except DatabaseError:
-            _Planning(self._bound, params).look()  # a CASE or an AND may short-circuit the failing call
+            _Planning(self._bound, params).look()  # raises unless a CASE or an AND skips the failing call
 
 
 def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:

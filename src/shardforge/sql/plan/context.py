@@ -50,7 +50,7 @@ class PlanContext:
     build: Callable[[Relation, Requirements], Node]
     """Plans a part of the statement."""
     hurried: bool
-    """Whether the planning budget is used up, so that no part is planned a second time."""
+    """Whether the planning budget is used up. If so, alternative plans for a part are no longer tried."""
     acting: Mapping[int, list[Any]]
     """The side effects of each WITH query that has any, by name."""
     sought: dict[tuple[int, ...], tuple[object, Relation]]

@@ -1,5 +1,8 @@
 """Decorrelates a subquery by lifting out the conditions that reference the outer row, so that it can be read once.
 
+The planner uses this to turn EXISTS and IN into joins or hash lookups. In these examples `p` is the outer row. On the
+left is the subquery, and on the right its uncorrelated form, with the lifted conditions after "by":
+
     v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id)                 ->   v SEMI JOIN s, by v.p = p.id
     v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id AND s.x = p.x)   ->   v JOIN s, by v.p = p.id AND s.x = p.x
     v WHERE v.p = p.id AND EXISTS (s WHERE s.x = p.x)                  ->   v, by v.p = p.id; s is joined to p
@@ -121,7 +124,7 @@ class _Lifting:
         return Lifted(with_conditions(below.relation, parted[0]), (*below.conditions, *parted[1]), below.beside)
 
     def _is_about_outer_row(self, join: tree.Join) -> bool:
-        """Whether a join references no other column of the subquery, either of its left input or through LATERAL."""
+        """Whether a join's right side and condition depend only on the outer row, and not on the join's left input."""
         is_closed = not free_columns(join.right)
         return is_closed and free_columns((join.right, join.condition)) <= self._outer
 

@@ -1,4 +1,9 @@
-"""Converts between date, timestamp and timestamptz values for use as keys. See `datetime.counterparts`."""
+"""Defines the expression that converts between date, timestamp and timestamptz values for use as keys.
+
+SQL can compare these types with each other, but an index or a hash table holds keys of one type. To search a date index
+for a timestamptz value, the planner wraps the value in a `Counterpart`. The conversion happens at run time, because it
+depends on the session's time zone. See `datetime.counterparts`.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +18,11 @@ from shardforge.sql.types.registry import is_array, type_by_oid
 class Counterpart:
     """An expression that converts a value of type `source` for comparison with keys of type `target`.
 
-    The types are ordered date, timestamp, timestamptz. `want` selects the result:
+    "Earlier" and "later" refer to the sequence date, timestamp, timestamptz. `want` selects the result:
 
-    - "same": the one corresponding value of a later type. An array is converted element by element.
-    - "any": an array of the corresponding values of an earlier type.
-    - "low", "high": the bounds of a range of such values.
+    - "same": the single equal value of a later type. An array is converted element by element.
+    - "any": an array of all equal values of an earlier type.
+    - "low", "high": the bounds of a range of values of an earlier type.
     """
 
     arg: Expression

@@ -84,12 +84,15 @@ class Estimates:
     def finish(self) -> None:
         """End planning. Keep the statistics that EXPLAIN needs, and release the catalog, which may be large."""
         assert self._catalog is not None, "a plan is finished once"
-        known = self._catalog.statistics  # bypass the catalog, which would record the statistics as a dependency
+        known = self._catalog.statistics  # `statistics_of` would record them as a dependency of the plan
         self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
         self._catalog, self._copied = None, {}
 
     def for_tables(self, tables: Mapping[int, Table], statistics: DatabaseStatistics) -> Estimates:
-        """Copy these finished estimates, replacing the statistics for each oid in `tables` with those of its table."""
+        """Copy these finished estimates for use with other tables.
+
+        `tables` maps the oid of a planned table to its replacement, whose statistics the copy uses instead.
+        """
         made = Estimates(None)
         made._sources = self._sources
         made._kept = self._kept | {oid: statistics.of(table) for oid, table in tables.items()}
@@ -298,7 +301,10 @@ class Estimates:
 
 
 def combined(shares: Iterable[float]) -> float:
-    """Combine selectivities. Each additional one has less weight, because columns are seldom independent."""
+    """Combine selectivities, the most selective first.
+
+    Each further selectivity has less effect than in a plain product, because columns are seldom independent.
+    """
     share, weight = 1.0, 1.0
     for one in sorted(shares):
         share *= min(max(one, 0.0), 1.0) ** weight

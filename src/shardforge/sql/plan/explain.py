@@ -246,12 +246,12 @@ def _without_hidden_rows(root: nodes.Node, annotation: Annotation) -> Annotation
     """Wrap `annotation` so that it omits the counts that depend on rows hidden by a security barrier."""
     hidden: set[int] = set()
     allowed: dict[int, nodes.Node] = {}
-    """For the first node shown of each barrier's plan, the node whose counts it shows: those after the barrier."""
+    """Maps the first printed node of a barrier's plan to the node whose counts it shows: the rows that passed."""
     for node in nodes.all_below(root):
         if id(node) in hidden or isinstance(node, nodes.Project):
             continue
         if isinstance(node, nodes.Parameter) and any(one.cleared for one in nodes.all_below(node.input)):
-            hidden.update(map(id, nodes.all_below(node.value)))  # a hidden row may have reached a policy's subquery
+            hidden.update(map(id, nodes.all_below(node.value)))  # a policy's subquery may have run for a hidden row
         elif node.cleared:
             hidden.update(map(id, nodes.all_below(node)))
             allowed[id(_first_shown(node))] = node

@@ -52,8 +52,9 @@ def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
     clause = insert.statement.conflict
     if clause is None or clause.assignments is None:
         return insert
-    # PostgreSQL skips a policy-hidden row that fails the DO UPDATE condition. Only a leakproof condition may be
-    # evaluated on that row, so any other comes after the policy check.
+    # If a policy hides the conflicting row and the DO UPDATE condition is false, PostgreSQL skips the row without an
+    # error. So a leakproof condition runs before the policy check. Any other condition could reveal the hidden row, and
+    # runs after the check.
     first, later = ((), clause.visible) if is_leakproof(clause.where) else (clause.visible, ())
     return replace(
         insert,

@@ -40,7 +40,8 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Requir
     values = dict(aggregate.keys)
     order = through(want, {column: value for column, value in values.items() if not walk.is_volatile(value)})
     if not want.order and isinstance(keys[0], tree.ColumnRef) and can_be_key(keys[0].type):
-        order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)  # any order yields groups early
+        # With sorted input, each group is returned as soon as it ends.
+        order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)
     if not want.few or not order:
         return hashing
     ordered = context.build(aggregate.input, Requirements(order, want.rows * below.rows / rows))
@@ -51,12 +52,16 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Requir
     node = replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
     if want.order:
         return node
-    is_sure = isinstance(ordered, nodes.TableScan) and ordered.condition is None  # a filter may drop all rows
+    # With a filter, even the first row may need a full scan.
+    is_sure = isinstance(ordered, nodes.TableScan) and ordered.condition is None
     return replace(node, order=0) if is_sure and costs.cost_of_first(node, want.rows) < hashing.cost else hashing
 
 
 def through(want: Requirements, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
-    """Translate the longest prefix of an order whose columns `values` defines into keys over a node's input."""
+    """Translate a requested order on a node's outputs into an order on its input.
+
+    `values` maps output columns to their expressions. The result ends before the first key that uses any other column.
+    """
     keys: list[tree.SortKey] = []
     for key in want.order:
         if not walk.references(key) <= values.keys():
@@ -125,7 +130,10 @@ def _beside(left: Node, right: Node) -> Node:
 
 
 def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Requirements) -> Node:
-    """Plan DISTINCT or DISTINCT ON. Only DISTINCT ON preserves input order, so an ordered DISTINCT is run as one."""
+    """Plan DISTINCT or DISTINCT ON.
+
+    Only DISTINCT ON preserves the input order, so a DISTINCT whose order is needed runs as DISTINCT ON its columns.
+    """
     by_keys = not distinct.on and "group_by_keys" not in context.off
     if by_keys and has_distinct_rows(distinct.input):
         return context.build(distinct.input, want)

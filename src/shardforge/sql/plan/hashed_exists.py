@@ -19,7 +19,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.unused import without_unused_columns
 
 _STARTUP_MAX: Final = 0.25
-"""A plan whose startup cost exceeds this fraction of its total cost is read in full, instead of being restarted."""
+"""If a subquery's startup cost exceeds this fraction of its total cost, all its keys are hashed on the first run."""
 
 
 def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: frozenset[ColumnId]) -> Node | None:
@@ -32,7 +32,8 @@ def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: froze
     pairs, rest = equal_pairs(found.conditions, set(outer), set(columns_of(found.relation)))
     if rest or not pairs:
         return None
-    # Hashing computes all keys for every row, but one equality may guard another against an error.
+    # Hashing computes all keys for every row. In the original, a false equality may keep a later one from being
+    # evaluated and failing.
     if len(pairs) > 1 and not all(map(is_discreet, found.conditions)):
         return None
     keys = tuple((context.ids.take(), key) for _, key in pairs)

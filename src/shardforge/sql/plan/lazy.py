@@ -1,6 +1,10 @@
 """Defines lazily evaluated subquery values, and finds the parts of an expression that short-circuiting may skip.
 
-A *guard* of a subexpression is a condition that must hold for it to be evaluated, such as the WHEN of its CASE arm.
+The planner moves each subquery out of its expression into an `Apply` node below. But in `CASE WHEN a THEN (SELECT ...)
+END`, the subquery must not run, and possibly fail, for rows where `a` is false. A `LazyColumn` therefore replaces it in
+the expression, and runs it on demand.
+
+A *guard* of a subexpression is a condition that must hold for it to be evaluated, such as `a` above.
 """
 
 from __future__ import annotations

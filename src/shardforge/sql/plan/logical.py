@@ -22,9 +22,9 @@ Relation = Any
 class Apply(CachesNodes):
     """Adds a column to the input's rows that holds a subquery's value for each row.
 
-    If `lazy` is set, the column holds only the values that the subquery needs from the row, and a `LazyColumn` runs the
-    subquery. `reached` is a condition that must hold for a row to evaluate the subquery, so nothing is prefetched for
-    other rows.
+    If `lazy` is set, the subquery does not run here. The column holds only the values that the subquery needs from the
+    row, and a `LazyColumn` runs the subquery when an expression needs its result. `reached` is a condition that holds
+    for every row that needs the result, so nothing is prefetched for other rows.
     """
 
     input: Relation
@@ -36,7 +36,10 @@ class Apply(CachesNodes):
 
 @tree_node
 class Parameter:
-    """Passes the input's rows through, and provides a subquery's lazy value as an outer column to the whole input."""
+    """Makes a subquery's value available to all nodes of the input, like PostgreSQL's InitPlan.
+
+    The subquery runs only when its value is first needed. The input's rows pass through unchanged.
+    """
 
     input: Relation
     column: ColumnId
@@ -227,10 +230,11 @@ def effects_of(value: Any) -> list[Any]:
 
 
 def acts_on(condition: Expression | None, relation: Relation) -> bool:
-    """Whether a condition has side effects for each row of a relation that it is evaluated on.
+    """Whether evaluating a condition on the rows of a relation has side effects.
 
-    A function that is declared stable but has side effects counts only if the condition can be neither a join condition
-    nor an index condition.
+    A volatile function always counts. A function that is declared stable but has side effects counts only if its
+    arguments use the relation's columns and the relation has no join, because it can then be neither an index condition
+    nor a join condition.
     """
     calls = [node for node in walk.nodes(condition) if is_noticed(node)]
     if any(call.volatile == "v" for call in calls):
@@ -273,7 +277,8 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
             return is_null_with(arg, columns)
         case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements, nested=False)) if elements:
             return is_null_with(left, columns)
-        case tree.ScalarArrayOp(left=left, array=tree.Param(expected=length)) if length:  # a list is never empty
+        # A parameterized IN list is never empty.
+        case tree.ScalarArrayOp(left=left, array=tree.Param(expected=length)) if length:
             return is_null_with(left, columns)
         case tree.BoolOp(op="not", args=(arg,)):
             return is_null_with(arg, columns)

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 def may_lose_keys(change: tree.Insert | tree.Update | tree.Delete, catalog: CatalogSnapshot, kept: Kept | None) -> bool:
     """Whether a statement can delete or change a key of its target that foreign keys reference.
 
-    `kept` lists the target's partitions that the plan includes, or is None for all.
+    `kept` lists the target's partitions that remain after pruning, or is None for all.
     """
     if isinstance(change, tree.Insert):
         return change.conflict is not None and change.conflict.assignments is not None

@@ -59,7 +59,7 @@ class TableScan(Node):
 
 
 class Rival(NamedTuple):
-    """An alternative access for a scan, and the plan that uses it to return the rows in the scan's order."""
+    """Another index for a scan, and a plan that reads that index and returns the rows in the scan's order."""
 
     access: Access
     plan: Node
@@ -100,7 +100,7 @@ class NearestScan(Node):
 class VectorScan(Node):
     """Returns the rows of `scan` that the NearestVectors above requests: the candidates from `index`, or all.
 
-    `condition` is the scan's whole predicate, including its access. `index` orders rows by `distance`.
+    `condition` is the scan's whole predicate, including its index conditions. `index` orders rows by `distance`.
     """
 
     scan: TableScan
@@ -238,9 +238,9 @@ class Branch(Node):
 
 @plan_node
 class Choice(Node):
-    """Runs two top-N plans in turns until one finishes, with a growing row budget that starts at `budget`.
+    """Alternates between an index-ordered plan and a sorting plan for a top-N query, until one finishes.
 
-    `sorting` is the index of the plan to use without a LIMIT.
+    Each turn's row budget grows from `budget`. `plans[sorting]` is the sorting plan, used if there is no LIMIT.
     """
 
     plans: tuple[Node, Node]
@@ -251,7 +251,7 @@ class Choice(Node):
 
 @plan_node
 class Lead(Node):
-    """Runs the join plan whose first input is smallest relative to its `Count.most`, or plan 0 if all exceed it."""
+    """Picks a join order at run time: the plan whose count is lowest relative to its limit, or 0 if none fits."""
 
     plans: tuple[Node, ...]
     counts: tuple[Count, ...]
@@ -332,8 +332,8 @@ class NestedLoop(Node):
 class Hashed(NamedTuple):
     """A fallback hash join that handles the remaining left rows once more than `after` have been looked up.
 
-    It starts sooner if one of the table's `counted` accesses has at most `pace` entries per left row. It starts later
-    if `unmeasured`, a full scan of a table whose size is only guessed, has too many.
+    It starts sooner if one of the right table's `counted` accesses has at most `pace` entries per left row. It starts
+    later if `unmeasured`, the full scan of a table without statistics, turns out to have too many rows to hash.
     """
 
     after: int
@@ -507,7 +507,7 @@ class Insert(Node):
     options: RowTests | None = None
     visible: RowTests | None = None
     met: RowTests | None = None
-    """Checks on the conflicting row: `visible` runs before the DO UPDATE condition, and `met` after it."""
+    """Policy checks on the conflicting row: `visible` runs before the DO UPDATE condition, and `met` after it."""
     updated: RowTests | None = None
     """Checks on the updated version of the conflicting row."""
 

@@ -1,8 +1,12 @@
 """Gives an optional filter above an outer join a separate plan, in which that join is an inner join.
 
+An *optional filter* is a condition that a parameter can switch off. While it is active, it rejects the NULL-extended
+rows:
+
     a LEFT JOIN b ON ... WHERE $1 IS NULL OR b.x = $1   ->   unless $1 IS NULL: a JOIN b ON ... WHERE b.x = $1
 
-The whole query is replanned, because its join order and its strategy for a LIMIT can change too.
+A *guard*, here that $1 is not NULL, selects the plan at run time. The whole query is planned again for each guard,
+because its join order and its strategy for a LIMIT can change too.
 """
 
 from __future__ import annotations

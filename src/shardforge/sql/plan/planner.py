@@ -24,7 +24,10 @@ from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
 INLINE_FUNCTIONS: Final = "inline_functions"
-"""This rule binds function bodies and affects privileges and locks, so it runs before `plan`, in `routines`."""
+"""The rule that inlines function bodies.
+
+It binds those bodies and affects privileges and locks, so `routines` applies it before `plan` is called.
+"""
 SWITCHES: Final = frozenset((*PATHS, INLINE_FUNCTIONS, *(rule.name for rule in RULES if not rule.needed)))
 """The rules and paths that a session can switch off."""
 
@@ -43,7 +46,7 @@ class Plan:
     root: nodes.Node
     estimates: Estimates
     query: tree.Query | None = None
-    """The bound query, from which the columnar copy answers large queries. None for a data-modifying statement."""
+    """The bound query, so that a large query can run on columnar storage instead. None for other statements."""
     failure: DatabaseError | None = None
     """The error that execution raises before it reads anything (see `constants`)."""
     given: GivenConstants | None = None

@@ -1,11 +1,14 @@
 """Copies a plan for other tables with the same definitions, without binding or planning it again. PURE.
 
+With one schema per tenant, the same statement runs on many identically defined tables. The plan cache plans it for one
+tenant, and copies that plan for the others with their tables substituted.
+
 A `Rebinder` walks the plan once and records which nodes refer to the tables, directly or through their children. Each
 copy rebuilds only those nodes and shares all others. A *slot* is the index of one rebuilt value during a copy.
 
-The walk fails closed. It recognizes descriptors, and the few fields that hold an oid or a schema name. It raises
-`NotRebindableError` if it finds such a value anywhere else, or an object that it cannot inspect. A new kind of node or
-a new field can therefore prevent plan sharing, but cannot make a plan access the wrong table.
+The walk fails closed. It recognizes table and index descriptors, and the few fields that hold an oid or a schema name.
+It raises `NotRebindableError` if it finds such a value anywhere else, or an object that it cannot inspect. A new kind
+of node or a new field can therefore prevent plan sharing, but cannot make a plan access the wrong table.
 """
 
 from __future__ import annotations
@@ -64,7 +67,10 @@ class Rebinder:
     def __init__(
         self, plan: object, replaced: Iterable[Table], kept: Iterable[Table], numbers: Collection[int], schema: str
     ) -> None:
-        """`numbers` are the oids and storage numbers of the `replaced` tables and of the enums in `schema`."""
+        """Analyze `plan`. Copies get other tables for those in `replaced`, and share those in `kept`.
+
+        `numbers` are the oids and storage numbers of the `replaced` tables and of the enums in `schema`.
+        """
         self._plan = plan
         """A plan, or any of its nodes. It is kept alive so that the id() of its parts cannot be reused."""
         self._numbers = numbers

@@ -33,7 +33,8 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> N
     skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
     inner = limit.input
     ties: tuple[tree.SortKey, ...] = ()
-    # The rows that a LIMIT keeps must not depend on the parent's order, so only its own sort receives that order.
+    # Which rows a LIMIT keeps must not depend on the order that its parent wants. That order is therefore passed down
+    # only if the input is the LIMIT's own ORDER BY.
     taken = Requirements(want.order, skipped + min(count, math.inf if want.order else want.rows))
     top = None if limit.limit is None or limit.with_ties else (limit.limit, limit.offset)
     if isinstance(inner, tree.Sort):
@@ -51,7 +52,7 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> N
 
 
 def _can_wait(project: nodes.Project) -> bool:
-    """Whether a projection is better computed after a LIMIT. Its input may produce 1,000 rows of which ten are used."""
+    """Whether a projection should move above a LIMIT. Below it, a batch of 1,000 rows may be computed to return ten."""
     return costs.evaluation(project.outputs) > 0 and not walk.is_volatile(project.outputs)
 
 
@@ -109,7 +110,8 @@ def _sort(context: PlanContext, sort: tree.Sort, above: Requirements, top: Top |
     below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
     plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
     if below.order and any(isinstance(node, nodes.VectorScan) for node in nodes.all_below(plan)):
-        # A plan that sorts its first table joins by lookups, which is best for the few candidates of a vector index.
+        # `below` sorts the first table and joins the others by lookups. That is best for the few candidates that a
+        # vector index returns.
         proposed = _sorted(context, below, want, top)
         plan = proposed if searches_first(proposed) else plan
     elif below.order:
@@ -174,7 +176,7 @@ def _shared(one: Node, other: Node) -> tuple[tree.ColumnId, ...]:
 def _above_walk(node: Node) -> list[Node]:
     """Return the joins, filters and groupings above the scan that provides a plan's order. Empty if no scan does.
 
-    A bare scan needs no rival plan, because it has its own rival indexes.
+    Without such nodes no `Choice` is needed, because a scan can switch to another index by itself (`nodes.Race`).
     """
     above: list[Node] = []
     while not isinstance(node, nodes.TableScan | nodes.Race | nodes.Branch):
@@ -183,7 +185,7 @@ def _above_walk(node: Node) -> list[Node]:
         if isinstance(node, nodes.NestedLoop) and steps.is_single(node.left):
             node = node.right
             continue
-        if isinstance(node, nodes.Append):  # each of its inputs is such a scan, or is sorted
+        if isinstance(node, nodes.Append):  # each input is an ordered scan or a sort
             break
         if not isinstance(node, nodes.Project | nodes.TieSort | nodes.Apply | nodes.Parameter | nodes.Materialize):
             above.append(node)

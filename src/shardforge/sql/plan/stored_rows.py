@@ -1,8 +1,9 @@
 """Late materialization: rewrites a finished query plan so that columns stay encoded until they are needed.
 
-A scan then outputs (*carries*) the stored row as one column, in addition to the values that conditions, joins and sorts
-need. The other columns are decoded after a top-N sort, or not at all if the result rows are *packed*, which leaves them
-in their stored encoding (`storage.rows.packing`). EXPLAIN shows the plan as it was before this pass.
+`SELECT * FROM t ORDER BY a LIMIT 10` needs `a` of every row, but the other columns of only ten. After this pass, a scan
+outputs (*carries*) the encoded row as one column, in addition to the values that conditions, joins and sorts need. The
+other columns are decoded after a top-N sort, or not at all if the result rows are *packed*, which leaves them in their
+stored encoding (`storage.rows.packing`). EXPLAIN shows the plan as it was before this pass.
 
 Invariant: a node that this pass does not recognize receives the same decoded columns in the same order as before.
 """
@@ -284,7 +285,7 @@ class _Rewriter:
         return _Carrying(replace(node, input=below, columns=columns, outputs=tuple(value for _, value in made)), fields)
 
     def _groups(self, node: nodes.Aggregate, needed: set[ColumnId]) -> _Carrying:
-        """Make each group keep its first stored row, instead of the columns that it only carries."""
+        """Make each group keep its first encoded row, instead of the decoded values of `Aggregate.carried`."""
         start, end = len(node.keys), len(node.keys) + len(node.carried)
         carried = dict(zip(node.columns[start:end], node.carried, strict=True))
         sources = {column: source for column, value in carried.items() if (source := _passed(value)) is not None}

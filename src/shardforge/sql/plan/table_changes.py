@@ -1,4 +1,7 @@
-"""Defines `TableChange`: the bound constraints, indexes, foreign keys and partitions that a write to a table needs."""
+"""Defines `TableChange`: the bound constraints, indexes, foreign keys and partitions that a write to a table needs.
+
+`changes.ChangePlanner` builds these objects with the plan, and the executor uses them for each row that it writes.
+"""
 
 from __future__ import annotations
 
@@ -102,15 +105,16 @@ class TableChange:
     given: frozenset[int] = frozenset()
     """The columns for which the statement supplies values. An error may show these to a role that cannot read them."""
     refusals: Mapping[str, Refusal] = field(default_factory=dict)
-    """The actions that the table's subscribers could not replicate."""
+    """The errors for the actions ("update", "delete") that logical replication subscribers could not apply."""
     published_in: int | None = None
-    """The table's database, if the table is in a publication."""
+    """The oid of the table's database if the table is in a publication, otherwise None."""
     trigger_conditions: Effects = 0
     """The effects of the WHEN clauses of its row triggers."""
     null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
     """By column name, the parts of a new value at which the checks in `domains` accept NULL.
 
-    These paths are also applied to each partition when it is first used.
+    A NULL that already has the domain type is not checked again. These paths are also applied to each partition when it
+    is first used.
     """
     conflict_null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
     """Like `null_paths`: further parts that accept NULL, for the rows that ON CONFLICT updates."""
@@ -126,7 +130,7 @@ class TableChange:
         return replace(self, domains=domains, null_paths=paths, conflict_null_paths=on_conflict)
 
     def effects(self) -> Effects:
-        """The effects of what the table and its planned partitions evaluate for each changed row."""
+        """Summarize the side effects of the checks and trigger conditions of the table and its planned partitions."""
         found = self.trigger_conditions | summary((self.checks, self.domains))
         for part in () if self.partitions is None else self.partitions.changes.values():
             found |= part.effects()

@@ -1,7 +1,7 @@
-"""Caches the row codec of each table and the key spaces of its indexes for all plans.
+"""Caches the row codec of each table and the key encoding (`IndexSpace`) of its indexes, for all plans to share.
 
-Both depend only on the table's descriptor, which is immutable. They are cached by its identity, so DDL has nothing to
-invalidate.
+Both depend only on the table's descriptor, which is immutable. They are cached by the descriptor's identity, so DDL has
+nothing to invalidate.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ def codec_of(table: Table) -> RowCodec:
 
 @lru_cache(maxsize=_TABLES_MAX)
 def _codec_for(layouts: object, missing: object) -> list[RowCodec]:
-    """Return a cell for the codec shared by all tables with the same row layout, such as those of different tenants."""
+    """Return the list that holds the codec for a row layout. The first caller finds it empty and adds the codec.
+
+    Tables with the same layout, such as those of different tenants, thus share one codec.
+    """
     return []
 
 

@@ -1,4 +1,8 @@
-"""Determines whether the right side of a join has at most one match for each left row."""
+"""Determines whether the right side of a join has at most one match for each left row.
+
+That is so if the join's equalities cover a unique index or all grouping keys. Such a join cannot duplicate rows, so the
+planner may drop an unused left join or a DISTINCT, or run a semi join as an inner join.
+"""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def _streamed(
 def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
     """Whether a call's first values can be computed from the first rows of a partition.
 
-    They are recomputed when more rows arrive, which a user-defined aggregate could observe.
+    User-defined aggregates are excluded, because they could observe that values are recomputed when more rows arrive.
     """
     if call.aggregate is not None:
         return call.aggregate.proc < FIRST_USER_OID and frame.end != "unbounded_following"

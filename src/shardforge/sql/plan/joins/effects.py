@@ -63,9 +63,10 @@ def _may_see(item: Input, changes: Effects) -> bool:
 
 
 def _has_one_row(context: PlanContext, item: Input) -> bool:
-    """Whether PostgreSQL probably estimates one row for an input. For a transition table it knows the exact count.
+    """Whether PostgreSQL probably estimates one row for an input.
 
-    Table statistics are not used, because a new sample of the table could then change whether a side effect occurs.
+    An input that scans no table is assumed to have one. Table statistics are not used, because a new sample of a table
+    could then change whether a side effect occurs.
     """
     return not walk.has(item.relation, tree.Scan) or is_single(context.build(item.relation, ALL))
 

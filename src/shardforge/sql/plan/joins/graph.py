@@ -1,4 +1,8 @@
-"""Flattens a join tree into a graph of inputs, which may be joined in any order that respects their dependencies."""
+"""Flattens a join tree into a graph of inputs, which may be joined in any order that respects their dependencies.
+
+`search` chooses the order. In `a JOIN b ON ... LEFT JOIN c ON c.x = b.x`, either `a` or `b` may come first, but `c`
+must follow `b`.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,7 @@ def graph_of(join: tree.Join, *, reorders: bool) -> Graph:
 
 
 def _is_free(join: tree.Join) -> bool:
-    """Whether it is unobservable for how many rows the join's condition or lateral side is evaluated."""
+    """Whether a join may be reordered, because it does not matter how often its condition or lateral side runs."""
     return not walk.is_volatile(join.condition) and (not join.lateral or is_repeatable(join.right))
 
 
@@ -106,10 +110,10 @@ def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
 
 
 def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
-    """For each semi join that allows it, yield a graph that starts with the join's right side.
+    """For each semi join that allows it, yield a graph that starts with the join's right side as an inner input.
 
-    A semi join on equalities alone uses the distinct values of that side. Any other needs a side that is already
-    unique.
+    That must not duplicate left rows. If the join has only equalities, the right side is reduced to its distinct join
+    keys. Otherwise it must already have at most one match for each left row.
     """
     is_free = graph.first is None and not any(item.waits for item in graph.inputs)
     for number, item in enumerate(graph.inputs if is_free else ()):
@@ -143,7 +147,9 @@ def _as_inner(graph: Graph, number: int) -> Iterator[Graph]:
 
 
 def _sides(condition: Expression, columns: frozenset[ColumnId]) -> tuple[tree.Call, Expression] | None:
-    """If a condition equates a value over `columns` with one over other inputs, return it and the former value."""
+    """If a condition equates an expression over `columns` with one over other inputs, return (condition, the
+    former).
+    """
     comparison = as_comparison(condition)
     if comparison is None or comparison.strategy != EQUAL or not isinstance(condition, tree.Call):
         return None

@@ -1,8 +1,9 @@
 """Builds *rival* join plans, to which execution switches if an input turns out to have few rows. See `nodes.Lead`.
 
-A shared plan cannot know whether `created > $1` matches five rows or all of them. It assumes a tenth, and at that
-selectivity a full scan of the other tables is cheapest. So the join is planned again, starting from each such input and
-assuming that it has FEW rows. At run time, the input's index entries are counted to choose among the plans.
+A plan is cached for all parameter values, so it cannot know whether `created > $1` matches five rows or all of them.
+The planner assumes a tenth, and at that selectivity a full scan of the other tables is cheapest. With five rows, index
+lookups would be far faster. So the join is planned again, starting from each such input and assuming that it has FEW
+rows. At run time, the input's index entries are counted to choose among the plans.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _OVER_THEIR_INPUT: Final = (
 )
 
 type _Measure = tuple[nodes.TableScan, ...]
-"""Scans whose total entry count bounds the work of a plan: a single scan, or one per partition."""
+"""A *measure*: the scans whose index entries are counted to bound a plan's work. One scan, or one per partition."""
 
 
 class Beginning(NamedTuple):
@@ -61,7 +62,9 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     others.sort(key=lambda one: one.node.cost)
     if cost >= COST_MIN:
         return _with_counts(best, own, cost, others)
-    if others and not own:  # a LIMIT saves nothing if few rows match, but counting would cost too much
+    # `best` relies on stopping early at a LIMIT, which fails if few rows match. Counting would cost too much for so
+    # cheap a plan, so switch to the other join order if it is cheap too.
+    if others and not own:
         plan = others[0].join(others[0].node)
         if plan is not None and _measures(plan) and cost_of_first(plan, rows) < COST_MIN:
             return plan
@@ -77,7 +80,7 @@ def _with_counts(best: Node, own: list[_Measure], cost: float, beginnings: list[
             plans.append(rival)
     if not counts:
         return best
-    # The first input of the best plan may turn out to be smaller still.
+    # Count the first input of the best plan too, because it may be even smaller than those of the rivals.
     limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in own)
     counts[:0] = [_count(measure, most, 0) for measure, most in limited if most >= FEW]
     columns = tuple(column for column in best.columns if all(column in plan.columns for plan in plans))
@@ -114,7 +117,10 @@ def _measures(node: Node) -> list[_Measure]:
 
 
 def _has_gate(node: nodes.TableScan | nodes.Filter) -> bool:
-    """Whether it has a column-free condition, which may guard the values of an access against errors."""
+    """Whether a node has a condition that uses none of its columns.
+
+    If that condition is false, the scan's key values are never computed. Counting would compute them, which may fail.
+    """
     return any(walk.references(part).isdisjoint(node.columns) for part in walk.conjuncts(node.condition))
 
 

@@ -145,8 +145,8 @@ class Step:
         if pairs and not steps.is_single(left):
             right = self._whole_as(scan.columns)
             building = right.cost + right.rows * costs.KEEP
-            # Spend half the hash table's cost on lookups first. The join then costs at most three times as much as the
-            # better method would.
+            # Switch to hashing once the lookups have cost half as much as building the hash table would. The join then
+            # costs at most three times as much as the better method.
             after = max(round(building / each / 2), _LOOKUPS_MIN)
             pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)

@@ -35,7 +35,7 @@ class _Partial(NamedTuple):
     node: Node
     inputs: frozenset[int]
     in_order: bool = False
-    """Whether it has the requested order, or has a single row so that a later input can still provide the order."""
+    """Whether it must provide the requested order. With a single row so far, a later input can still provide it."""
 
 
 def plan_join(context: PlanContext, join: tree.Join, want: Requirements) -> Node:

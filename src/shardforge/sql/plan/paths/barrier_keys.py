@@ -1,10 +1,12 @@
 """Lets a value that is not leakproof, as in `id = f()` or `id = (SELECT ...)`, narrow a scan below a security barrier.
 
-Such a value reads no row. If it were evaluated per row, however, its errors and side effects would reveal that a hidden
-row had passed the preceding comparisons.
+A barrier is a row security policy or a `security_barrier` view. The value uses no column, so it is safe to compute it
+once, as an index key. If it were evaluated per row, however, its errors and side effects would reveal that a hidden row
+had passed the preceding comparisons.
 
 The planner pushes these comparisons below the barrier and builds a plan. `without_filters` then removes them from
-per-row filters, and `run_by_rows` finds those that still depend on hidden rows. The planner retries without them.
+per-row filters, and `run_by_rows` finds those whose evaluation still depends on hidden rows. The planner retries
+without those.
 
 Invariant: below the barrier, the value occurs only in the key or the precondition (*guard*) of a scan that starts
 regardless of the hidden rows.
@@ -33,7 +35,10 @@ _COMPARING_ROWS: Final = (nodes.Aggregate, nodes.Window, nodes.Distinct, nodes.S
 
 
 class BarrierKeys:
-    """Comparisons pushed below a barrier. Their values are tracked by identity, since a policy may have equal ones."""
+    """The comparisons that were pushed below a barrier.
+
+    Their values are tracked by identity, because the policy itself may contain equal expressions.
+    """
 
     def __init__(self, comparisons: list[Expression], below: object) -> None:
         own = set(map(id, walk.nodes(below))) if comparisons else set()

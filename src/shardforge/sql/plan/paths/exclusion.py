@@ -38,7 +38,10 @@ _BELOW_ALL: Final = b""
 
 
 class _Same:
-    """Passes the catalog and table to a cached function. Only the table's letter classification is in the cache key."""
+    """Passes the catalog and table to a cached function without making their identity part of the cache key.
+
+    Only `Table.letters`, the table's character classification, is compared.
+    """
 
     def __init__(self, catalog: CatalogSnapshot, table: Table) -> None:
         self.catalog = catalog

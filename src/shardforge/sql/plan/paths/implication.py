@@ -2,8 +2,9 @@
 
 An *optional filter* is a condition that a parameter can switch off, such as `$1 IS NULL OR a = $1`.
 
-The answer is itself a condition, called a *guard*. With constants, it is resolved during planning. With parameters, it
-is evaluated on each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
+A cached plan serves all parameter values, so both answers are returned as a condition, called a *guard*. With
+constants, the guard folds to TRUE or FALSE during planning. With parameters, it is evaluated on each execution: `state
+= $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
 """
 
 from __future__ import annotations

@@ -28,7 +28,10 @@ _OF_ANOTHER_TABLE = -1_000_000
 
 
 class _Table:
-    """Wraps a table in a cache key, comparing only its letter classification. The key lists the columns separately."""
+    """Passes a table to a cached function. Only `Table.letters`, its character classification, is compared.
+
+    The cache key lists the columns separately.
+    """
 
     __slots__ = ("table",)
 
@@ -115,7 +118,11 @@ def texts_of(table: Table) -> list[str]:
 
 
 def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set[int]:
-    """Find the parameters that occur where an index has a constant. Keeping them literal lets the index be used."""
+    """Find the parameters that occur where an index expression or predicate has a constant.
+
+    The plan cache turns literals into parameters, but `data ->> $1` would not match an index on `data ->> 'k'`. These
+    values must therefore remain literals.
+    """
     found: set[int] = set()
     parts = list(walk.nodes(bound))
     for scan in parts:

@@ -50,7 +50,10 @@ _REGIONS_MAX: Final = 4
 _ARMS_MAX: Final = 2000
 _UNIONS_MAX: Final = 4
 _BESIDE_ARMS_MAX: Final = 16
-"""Limits on the ORs tried and the other conditions combined with each arm. Planning time grows with their product."""
+"""Limits on the ORs tried, and on the other conditions combined with each arm.
+
+Planning time grows with the product of the two.
+"""
 
 
 @tree_node
@@ -214,7 +217,7 @@ class _IndexPaths:
         shard = _shard_terms(space, terms)
         if space.kind == "colocated" and shard is None:
             return
-        terms = [*(shard or ()), *terms]  # a key uses one value per column, so other terms on it remain filters
+        terms = [*(shard or ()), *terms]  # put the shard terms first, so that the key uses the same values
         equal, low, high = _matched(self._numbers, self._parts, len(index.columns), terms)
         keys = space.regions[len(equal)] if len(equal) < len(space.regions) else None
         if keys is not None:

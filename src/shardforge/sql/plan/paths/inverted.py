@@ -1,4 +1,9 @@
-"""Builds access paths for GIN indexes, by finding the conditions that search for indexed terms."""
+"""Builds access paths for GIN indexes, by finding the conditions that search for indexed terms.
+
+A *term* is one of the keys that the index extracts from a value, such as an array element or a trigram. A condition
+such as `tags @> $1` is usable if one operand is the indexed column or expression, and the other does not depend on the
+row.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +39,10 @@ _SIGNS: Final = {EQUAL: "=", **_BOUNDS}
 
 
 def inverted_accesses(places: KeyColumns, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
-    """Yield one access for all term searches, and one for the bounds on each column.
+    """Yield one access for all term searches, and a separate one for the range bounds on each column.
 
-    Bounds may match most rows. Combined with another search, all their entries would be read for little gain.
+    A range may match most rows. If it were combined with the term searches, all its entries would be read for little
+    gain.
     """
     scan = places.scan
     by_terms: list[Search] = []

@@ -73,7 +73,8 @@ def _below(
         )
     if not isinstance(node, nodes.TableScan) or not node.access.whole:
         return node
-    if node.access.conditions or not node.access.index.primary:  # another index would not enforce these
+    # NearestScan reads another index, which would not enforce the access's conditions.
+    if node.access.conditions or not node.access.index.primary:
         return node
     if not isinstance(key, tree.Call) or key.proc not in _distances():
         return node

@@ -170,7 +170,7 @@ class _IndexSearch:
                 node.rows * costs.FETCH > _SEARCH_COST and walk.references(vector) <= set(node.scan.columns)
             ):
                 return self.below(_hash_join(node, hashed), vector)
-            case nodes.Materialize(input=inner):  # it would replay the first batch of candidates
+            case nodes.Materialize(input=inner):  # drop it, or it would replay the first batch of candidates
                 return self.below(inner, vector)
             case nodes.Lead(plans=(inner, *_)):  # the index drives the join, however small another input is
                 return self.below(inner, vector)
@@ -212,7 +212,7 @@ class _IndexSearch:
         ]
         if not fitting:
             return None
-        # A partial index has fewer rows to skip.
+        # Prefer an index that needs no guard, and then a partial index, which has fewer rows to skip.
         index, self.guard = min(fitting, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
         self.conditions += conditions
         self.scan = nodes.VectorScan(
@@ -280,9 +280,10 @@ def _guard(
 def _bounds(
     conditions: Sequence[Expression], distance: tree.Call, vector: Expression, around: Expression, node: Node
 ) -> Iterator[Expression]:
-    """Yield conditions such as `1 - (embedding <=> $2) > $3`, which stay false as the distance grows.
+    """Yield the upper limits on the distance, such as `1 - (embedding <=> $2) > $3`.
 
-    Drivers send a vector that occurs twice as two parameters, so each bound applies only if the two are equal at run
+    Once such a condition is false, it is false for all more distant rows, so the search can stop. Drivers send the
+    query vector of ORDER BY and that of WHERE as two parameters, so a limit applies only if the two are equal at run
     time.
     """
     rows = {column for below in nodes.all_below(node) for column in below.columns}

@@ -55,6 +55,6 @@ def ordered(
             fixed.add(number)
             backwards = reverse
         given += 1
-    if backwards is None:  # no key needs the index
+    if backwards is None:  # the index order was not used for any sort key
         return access, given if given == len(keys) else 0
     return replace(access, reverse=backwards, merged=access.spans > 1 or access.region is not None), given

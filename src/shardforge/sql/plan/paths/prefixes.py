@@ -1,4 +1,8 @@
-"""Derives an index range from the literal prefix of a LIKE pattern, a regular expression or a starts_with argument."""
+"""Derives an index range from the literal prefix of a LIKE pattern, a regular expression or a starts_with argument.
+
+`name LIKE 'abc%'` can match only texts from 'abc' up to 'abd'. If the pattern is a parameter, a `PrefixBound` computes
+each end of the range at run time.
+"""
 
 from __future__ import annotations
 
@@ -43,12 +47,15 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
         return ""
     assert literal is not None, "the empty text matches"
     prefix = _ESCAPE.sub(r"\1", literal[0])
-    is_cut = syntax == "regex" and len(pattern) > _PREFIX_MAX  # a quantifier may follow
+    is_cut = syntax == "regex" and len(pattern) > _PREFIX_MAX  # the unexamined rest may start with a quantifier
     return prefix[:-1] if is_cut else prefix
 
 
 def _is_valid(regex: str) -> bool:
-    """Whether a regex compiles. An invalid one must not narrow the scan, so that the first row raises its error."""
+    """Whether a regex compiles.
+
+    An invalid regex must not narrow the scan. If the scan found no row, the regex's error would never be raised.
+    """
     try:
         compile_regex(regex)
     except QueryError:

@@ -1,7 +1,8 @@
-"""Plans the scan of one table: the cheapest path, and the alternatives that execution may switch to.
+"""Plans the scan of one table: the cheapest access path, and the alternatives that execution may switch to.
 
 Estimates are averages over parameter values, but one tenant may have a thousand times as many rows as another. The plan
-therefore includes *rivals*: paths that other conditions narrow (see `nodes.Race`).
+therefore includes *rivals*: paths through indexes that serve other conditions of the query. The executor counts a
+rival's index entries while it scans, and switches to that rival if it has few (see `nodes.Race`).
 
 Some paths are valid only if a condition on the parameters (a *guard*) is true. Examples are a partial index, and an
 *optional filter* such as `$1 IS NULL OR a = $1`. Such a path becomes one side of a `nodes.Branch`.
@@ -61,7 +62,8 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
     whole, asked = finished(plan), _asked_by(plan)
 
     def is_gain(node: Node) -> bool:
-        # The estimate for `whole` is an average over all values. Under a guard, an ordered scan may read far more.
+        # Also keep a guarded plan that uses an additional index condition. The estimate for `whole` is an average over
+        # all values, and an ordered scan may read far more rows when the guard is true.
         return cost_of_first(finished(node), taken) < cost_of_first(whole, taken) or not _asked_by(node) <= asked
 
     sides = [(guard, finished(node)) for guard, node in guarded if is_gain(node)]
@@ -84,7 +86,7 @@ def may_give_order(context: PlanContext, relation: Relation, want: Requirements)
     if known is None:
         return True
     reader = _Reader(context, scan, known)
-    has_optional = any(as_optional(one, reader.places.own)[1] for one in known)  # these get paths of their own
+    has_optional = any(as_optional(one, reader.places.own)[1] for one in known)  # a guarded path may provide the order
     return has_optional or any(reader.walks(reader.paths, want))
 
 

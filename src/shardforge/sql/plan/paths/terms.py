@@ -1,7 +1,8 @@
 """Turns conditions into *terms*: constraints on one column or index expression that an index can evaluate on its keys.
 
 The constrained column or index expression is called a *place*. A term compares it with a value that is known before any
-row is read: a constant, a parameter, or a column of an outer row. Both must have the same key encoding.
+row is read: a constant, a parameter, or a column of an outer row. Both must have the same key encoding. `indexes` then
+matches the terms to each index's columns. Conditions and their terms:
 
     a = 1, a < 1, a IN (1, 2), a IS NULL, flag, NOT flag      unchanged
     a = 1 OR a = 2                                            a IN (1, 2)
@@ -9,7 +10,7 @@ row is read: a constant, a parameter, or a column of an outer row. Both must hav
     (a, b) < (1, 2)                                           a bound over two columns
     a LIKE 'abc%', a ~ '^abc'                                 a >= 'abc' AND a < 'abd'
 
-A bound on text holds in one collation, so only keys in that collation can be used for it. An equality holds in all.
+A range bound on text needs an index in the same collation. An equality can use an index in any collation.
 """
 
 from __future__ import annotations
@@ -172,8 +173,9 @@ class KeyColumns:
         return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
 
     def _same_column(self, expression: Expression) -> KeyColumn | None:
-        """Return the column that an expression references, or None if a cast changes its keys, as citext to
-        text does.
+        """Return the column that an expression references.
+
+        Returns None if a cast changes the column's key encoding, as the cast from citext to text does.
         """
         plain = without_relabel(expression)
         own = self._columns.get(plain.column) if isinstance(plain, tree.ColumnRef) else None
@@ -219,7 +221,7 @@ def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: in
 
 
 def _has_value(term: Term) -> bool:
-    """Whether a term's value has the column's type, rather than being a partial key."""
+    """Whether a term's value is a value of the column's type, and not a shape's edge or a pattern's prefix."""
     return not isinstance(term.value, Edge | PrefixBound)
 
 
@@ -322,6 +324,7 @@ def _from_arms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
 def guard_before(parts: Sequence[Expression], condition: Expression) -> Expression | None:
     """Return the column-free conjuncts that precede a condition, as in `$1 <> '' AND a = $1::int`.
 
+    They must be evaluated before the condition's value is computed as an index key, because they may prevent an error.
     After a conjunct on a column, only those that cannot fail are included, because no row might reach them.
     """
     guard, is_reached = [], True

@@ -2,8 +2,8 @@
 
     WHERE cents(val) > 10 AND kind = 'num'   ->   WHERE kind = 'num' AND cents(val) > 10
 
-The costs are PostgreSQL's, not those of `plan.costs`, because applications rely on which condition guards which in
-PostgreSQL. Row security policies are a separate node, so no condition is moved ahead of them.
+The costs are PostgreSQL's, not those of `plan.costs`, because applications rely on PostgreSQL's order: here, `cents`
+might fail on rows of another kind. Row security policies are a separate node, so no condition is moved ahead of them.
 
 Source: PostgreSQL 15, order_qual_clauses (createplan.c) and cost_qual_eval_walker (costsize.c).
 """

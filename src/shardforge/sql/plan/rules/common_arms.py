@@ -1,4 +1,4 @@
-"""Factors out the conditions that all arms of an OR have in common.
+"""Factors out the conditions that all arms of an OR have in common, so that a join or an index can use them.
 
 (a.id = b.id AND a.x = 1) OR (a.id = b.id AND a.y = 2)   ->   a.id = b.id AND (a.x = 1 OR a.y = 2)
 """

@@ -1,10 +1,14 @@
 """Orders conditions that have side effects relative to subquery conditions and view conditions, as PostgreSQL does.
 
-    WHERE send(id) AND id NOT IN (SELECT ...)     the subquery is hashed, so it is cheap and comes first
-    WHERE send(id) AND id IN (SELECT ...)         a semi join comes first, as in the plans that its subquery drives
-    WHERE NOT EXISTS (SELECT ...) AND send(id)    an anti join comes last, as in all of PostgreSQL's plans
+The order of evaluation decides for which rows a function such as `send` below is called, so applications can observe
+it. This rule reproduces the order that PostgreSQL's planner would choose:
 
-Each such condition becomes a separate filter. If there are no side effects, all subqueries follow the plain conditions.
+    WHERE send(id) AND id NOT IN (SELECT ...)     the subquery runs first, because it is hashed and thus cheap
+    WHERE send(id) AND id IN (SELECT ...)         the semi join runs first, as when its subquery drives the plan
+    WHERE NOT EXISTS (SELECT ...) AND send(id)    the anti join runs last, as in all of PostgreSQL's plans
+
+Each such condition becomes a separate filter. Without side effects, conditions with subqueries run after all others. A
+*guard* here is a condition that runs before one with side effects, and so keeps rows from reaching it.
 
 A condition with side effects is also pushed into the branches of a UNION or INTERSECT, and below a volatile select
 list. PostgreSQL plans these as subqueries, and pushes all conditions into them except those that need a subplan.
@@ -77,9 +81,9 @@ class _Turns:
         return self._filtered(self.everywhere(inner), list(self.everywhere(tuple(staying))), own)
 
     def _entered(self, relation: Relation, conditions: list[Expression]) -> Relation | None:
-        """Push conditions into a relation that `_is_planned_apart`, and rewrite it.
+        """Push conditions into a relation that PostgreSQL plans as a separate subquery, and apply the rule inside.
 
-        Returns None if they stay above it.
+        Returns None if the conditions stay above the relation.
         """
         if isinstance(relation, tree.Filter):
             return self._entered(relation.input, [*walk.conjuncts(relation.condition), *conditions])
@@ -143,7 +147,10 @@ class _Turns:
         return walk.has(condition, tree.Subquery) and is_pure(condition) and self._cost(condition, own) < _SCAN
 
     def _cost(self, condition: Expression, own: set[ColumnId]) -> float:
-        """Return PostgreSQL's cost per row with the columns `own`: -inf for a semi join, and +inf for an anti join."""
+        """Return PostgreSQL's cost of a condition for each row, whose columns are `own`.
+
+        A semi join costs -inf so that it sorts first, and an anti join +inf so that it sorts last.
+        """
         match condition:
             case tree.Subquery() if _is_joined(condition, own):
                 return -math.inf
@@ -207,7 +214,7 @@ def _needs_subplan(condition: Expression, own: set[ColumnId]) -> bool:
 
 
 def _beside_effects(relation: Relation, guard: Expression) -> Relation | None:
-    """Add a guard next to a relation's lowest condition with side effects. Returns None if it can reach none."""
+    """Add `guard` to the relation's lowest filter or join with side effects. Returns None if it cannot move there."""
     match relation:
         case tree.Filter(input=inner, condition=condition):
             if (lower := _beside_effects(inner, guard)) is not None:

@@ -58,7 +58,10 @@ def _narrowed(side: Relation, ors: list[Expression]) -> Relation:
 
 
 def _about(arm: Expression, columns: set[ColumnId]) -> Expression | None:
-    """Return an arm's comparisons on these columns. Those on parameters alone are included, as they may be guards."""
+    """Return an arm's comparisons on these columns.
+
+    Comparisons of parameters alone are included, because they may keep a later comparison from failing.
+    """
     own = [part for part in walk.conjuncts(arm) if walk.references(part) <= columns and is_discreet(part)]
     own = [part for part in own if not walk.has(part, LazyColumn)]
     return walk.conjunction(own) if walk.references(own) else None

@@ -1,14 +1,15 @@
-"""Inlines a WITH query that is referenced once, as PostgreSQL does.
+"""Inlines a WITH query that is referenced once, as PostgreSQL does, so that conditions can be pushed into it.
 
     WITH w AS (SELECT * FROM t) SELECT * FROM w WHERE id = 7   ->   SELECT * FROM (SELECT * FROM t) w WHERE id = 7
 
 A WITH query is not inlined in these cases:
 
 - It is MATERIALIZED or recursive, or it locks, writes or is volatile.
-- It reads the working table of a recursion. Its WITH node is what invalidates the results that subqueries cached in the
-  previous iteration.
-- It groups or limits the rows of a set-returning function, and its reader runs many times. No plan caches the rows of
-  such a call, and the reader's conditions can seldom be pushed down to its tables.
+- It reads the working table of a recursion. Its WITH node must remain, because that node invalidates the results that
+  subqueries cached in the previous iteration.
+- It groups or limits the rows of a set-returning function, and is referenced from a part that runs many times, such as
+  a correlated subquery. Once inlined, it would be recomputed on each run, and conditions could seldom be pushed down to
+  its tables.
 """
 
 from __future__ import annotations

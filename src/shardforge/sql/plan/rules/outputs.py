@@ -1,10 +1,10 @@
-"""Moves the outputs of a view or a FROM subquery to where they are used, so that a CASE or the like there guards them.
+"""Moves the output expressions of a view or a FROM subquery to where they are used, as PostgreSQL does.
 
     SELECT CASE WHEN kind = 'num' THEN n END FROM (SELECT kind, val::int AS n FROM t) q
     ->   SELECT CASE WHEN kind = 'num' THEN val::int END FROM (SELECT kind, val FROM t) q
 
 Without the move, `val::int` would be computed, and could fail, for rows of other kinds. An output that a condition
-needs for every row is not moved. The condition is pushed down to that output later.
+needs for every row is not moved, because predicate pushdown later moves the condition down to it.
 
 Source: PostgreSQL 15, pull_up_simple_subquery (src/backend/optimizer/prep/prepjointree.c).
 """
@@ -104,12 +104,15 @@ def _always_reached(expressions: tuple[Any, ...]) -> list[Any]:
 
 
 def _given_to_subqueries(expressions: tuple[Any, ...]) -> set[ColumnId]:
-    """Return the columns that unguarded subqueries use. They are computed up front, not for each subquery row."""
+    """Return the columns used by subqueries that run for every row.
+
+    These columns are computed before the subquery runs, instead of once for each of the subquery's rows.
+    """
     return walk.references([leaf for leaf in _always_reached(expressions) if isinstance(leaf, tree.Subquery)])
 
 
 def _filters_outputs(relation: Relation) -> bool:
-    """Whether a relation is a barrier whose conditions filter a projection, such as that of virtual columns."""
+    """Whether a relation is a security barrier that filters a projection, such as that of virtual generated columns."""
     if not isinstance(relation, tree.AllowedRows) or not isinstance(relation.input, tree.Filter):
         return False
     while isinstance(relation, tree.AllowedRows | tree.Filter):
@@ -161,7 +164,7 @@ class _Raising:
         return self.everywhere(relation), {}
 
     def _behind_barrier(self, barrier: tree.AllowedRows) -> Relation:
-        """Compute virtual columns after the barrier's conditions, because an error could quote a hidden row."""
+        """Compute outputs only after a security barrier's conditions, because an error could quote a hidden row."""
         above, self.staying = self.staying, set()
         self._uses.update(above - self._uses.keys())  # RETURNING is not counted among the uses
         inner, values = self.taken(barrier.input, nullable=False)

@@ -68,7 +68,7 @@ def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken:
     inner = _without(relation.input, used - walk.references(subquery), own, taken)
     reached = relation.reached
     if not walk.references(reached).isdisjoint(apply.column for apply in taken):
-        reached = None  # it would run that parameter's subquery
+        reached = None  # evaluating it would run the subquery of a new parameter
     return replace(relation, input=inner, reached=reached)
 
 

@@ -3,9 +3,10 @@
 - A volatile condition is not moved.
 - An outer join becomes an inner join if a filter or a join above rejects its NULL-extended rows.
 - Right joins become left joins.
-- A condition that can distinguish equal values stays above any node that groups them. Below, it would remove rows from
-  a group.
+- A condition that can distinguish equal values, as `n::text = '1.0'` distinguishes 1.0 from 1.00, stays above any node
+  that groups them. Below, it would remove only some rows of a group.
 - A condition moves below a window or DISTINCT ON only if it removes whole partitions.
+- Only leakproof conditions move below a security barrier (a row security policy or a `security_barrier` view).
 """
 
 from __future__ import annotations
@@ -121,8 +122,9 @@ def _compared(relation: Relation) -> Collection[ColumnId]:
 
 
 def _spares_rows(condition: Expression, window: tree.Window) -> bool:
-    """Whether a condition is on a window's partition keys or ranks, so PostgreSQL may test it before the
-    select list.
+    """Whether PostgreSQL may test a condition before it computes the select list above a window.
+
+    That holds for a condition on the window's partition keys or on a rank.
     """
     ranks = {column for column, call in window.calls if call.aggregate is None and call.name in RANKS}
     about_ranks = not ranks.isdisjoint(walk.references(condition))
@@ -308,7 +310,11 @@ def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[Column
 
 
 def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
-    """Derive IS NOT NULL for the NULL-extended columns of `side` whose NULLs the conditions of a join above reject."""
+    """Derive IS NOT NULL conditions for the columns that an outer join within `side` may set to NULL.
+
+    A column qualifies if `conditions`, which belong to a join above, reject its NULLs. Pushing the result down turns
+    the outer join into an inner join.
+    """
     padded = padded_columns(side) if conditions else set()
     if not padded or walk.is_volatile(tuple(conditions)):
         return []

@@ -2,12 +2,13 @@
 
     sum(f(a)) FILTER (WHERE p) over t   ->   sum(x) FILTER (WHERE p) over Project(CASE WHEN p THEN f(a) END as x) over t
 
-This is needed because these operators may evaluate an expression any number of times and in any order. The exception is
-a window function's arguments that modify something, which stay in their call (`execute/operators/window_arguments.py`).
+This is needed because these operators may evaluate an expression any number of times and in any order. Window function
+arguments that modify something are an exception: they stay in their call, and the window operator evaluates them itself
+(`execute/operators/window_arguments.py`).
 
-For a user-defined aggregate, the window only collects each frame's values, and a separate call, the *fold*, runs the
-aggregate over them. A fold with side effects is moved directly above its window, so it runs for every row and before
-any sort.
+When a user-defined aggregate is used as a window function, the window only collects each frame's values into a column,
+and a separate call, the *fold*, runs the aggregate over them. A fold with side effects is moved directly above its
+window, so it runs for every row and before any sort.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def compute_routines_first(relation: Relation, ids: ColumnIds) -> Relation:
 def _folded_early(relation: Relation, ids: ColumnIds) -> Relation:
     """Move the folds that have side effects down to their windows.
 
-    Where the binder puts them, a LIMIT could skip a frame, or a spill could evaluate a row twice.
+    In their original position, a LIMIT could skip some of them, or a spill to disk could evaluate them twice.
     """
     frames: set[ColumnId] = set()
     _add_frames(relation, frames)

@@ -125,7 +125,8 @@ def _plain(condition: Expression) -> Expression:
             return condition if opposite == condition else _plain(opposite)
         case tree.BoolOp(op=op, args=args):
             simple = tuple(map(_plain, args))
-            # Within an expression, AND continues after a NULL but stops at false.
+            # In a nested AND, a NULL operand does not stop evaluation, but false does. Simplification may turn false
+            # into NULL, so it is allowed only if the later operands are mere comparisons.
             if not any(map(is_not, args, simple)) or (op == "and" and not all(map(is_discreet, simple[1:]))):
                 return condition
             return replace(condition, args=simple)
@@ -146,7 +147,10 @@ def _plain(condition: Expression) -> Expression:
 
 
 def _branch(condition: Expression) -> Expression:
-    """Simplify one side of a choice. An inactive optional filter compares its column with itself."""
+    """Simplify one side of a choice.
+
+    `a = coalesce($1, a)` leaves `a = a` on the side where $1 is NULL, which becomes `a IS NOT NULL`.
+    """
     comparison = as_comparison(condition)
     if comparison is not None and comparison.strategy not in (LESS, GREATER):
         left, right = (without_relabel(without_key(side)[0]) for side in (comparison.left, comparison.right))
@@ -165,7 +169,10 @@ def _without_boolean(condition: Expression) -> Expression:
 
 
 def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] | None:
-    """Match a computed boolean compared with a known one. Returns both, and whether the operator is `=`."""
+    """Match a computed boolean that is compared with a constant or a parameter.
+
+    Returns (computed operand, other operand, whether the operator is `=` rather than `<>`).
+    """
     if type(condition) is tree.Call and condition.proc in (_BOOLEQ, _BOOLNE):
         for value, given in (condition.args, condition.args[::-1]):
             if is_computed(value) and _is_given(given) and not _is_given(value):
@@ -174,9 +181,9 @@ def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] 
 
 
 def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
-    """Simplify `inner`, or return `whole` if that would split an AND whose conjuncts may guard each other.
+    """Simplify `inner`, or return `whole` if that would split an AND in which one part may prevent another's error.
 
-    PostgreSQL keeps `whole` intact, so it never reorders those conjuncts.
+    PostgreSQL keeps `whole` intact, so it never reorders those parts.
     """
     simple = _plain(inner)
     parts = walk.conjuncts(simple)
@@ -263,7 +270,10 @@ def _boolean_choice(condition: Expression) -> _Choice | None:
 def _optional(
     condition: Expression, unless: tuple[Expression, ...], before: list[Expression], depth: int = 0
 ) -> Iterator[Expression]:
-    """Yield conditions whose conjunction equals `condition` OR any of `unless`. `before` are those to its left."""
+    """Yield conditions whose conjunction equals `condition` OR any of `unless`.
+
+    `before` are the conditions that are evaluated before `condition`.
+    """
     parts, staying = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
@@ -272,7 +282,8 @@ def _optional(
         if choice is None or (not unless and _may_join(part)):
             staying.append(part)
             continue
-        # A scan evaluates the test before any condition, so it must repeat the conditions that guarded the test.
+        # A scan evaluates the test before any other condition. If the test can fail, repeat the earlier conditions on
+        # parameters in front of it, because they may have prevented that error.
         sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if _may_fail(given, choice) else []
         yield from _either(unless, staying)
         before, staying = [*before, *staying], []
@@ -348,7 +359,10 @@ def _is_true(condition: Expression) -> bool:
 
 
 class _Indexed:
-    """The index expressions and predicates that this rule would rewrite. They match only unchanged conditions."""
+    """The index expressions and predicates that this rule would rewrite.
+
+    A condition that may match one of them is left unchanged, because it could otherwise no longer use that index.
+    """
 
     def __init__(self, relation: Relation, catalog: CatalogSnapshot) -> None:
         self._relation, self._catalog = relation, catalog

@@ -1,5 +1,7 @@
 """Converts subqueries in expressions into semi and anti joins where that is equivalent, and into an `Apply` otherwise.
 
+An `Apply` is a node that runs a subquery for each input row, and adds its value as a column.
+
     WHERE EXISTS (SELECT ... WHERE inner.x = outer.x AND p)   ->  semi join on inner.x = outer.x, p inside
     WHERE NOT EXISTS (...)                                    ->  anti join
     WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (in a condition, NULL is false)
@@ -9,9 +11,9 @@
 The innermost subquery is converted first, so that it does not prevent the conversion of the enclosing ones
 (`plan.correlation`). NOT IN remains an Apply, because a NULL among the values makes it NULL, which no join can express.
 
-A subquery runs only when the evaluation of its expression reaches it, so its Apply is lazy. It is run eagerly only if
-that is unobservable: every row reaches it, and it neither has nor sees side effects whose count or order could be
-detected.
+A subquery must run only when the evaluation of its expression reaches it, so its Apply is lazy (`plan.lazy`). It is run
+eagerly only if that is unobservable: every row reaches it, and it neither has nor sees side effects whose count or
+order could be detected.
 """
 
 from __future__ import annotations
@@ -62,7 +64,8 @@ def extract_from(values: Any, relation: Relation, ids: ColumnIds) -> tuple[Any, 
 def extract_from_assignments(update: tree.Update, ids: ColumnIds) -> tree.Update:
     """Move the subqueries of an UPDATE's SET into its source.
 
-    The source computes each pure lazy value, so that it can prefetch for it and reads before any row has changed.
+    A SET value that has a lazy subquery and no side effects is computed in the source too. The subquery can then
+    prefetch its rows, and reads them before any row has changed.
     """
     assignments, source = extract_from(update.assignments, update.source, ids)
     early = {attnum: ids.take() for attnum, value in assignments if walk.has(value, LazyColumn) and is_pure(value)}
@@ -82,7 +85,7 @@ class _Extraction:
         self._joins = joins
         self._nested = nested
         self._roots: dict[int, tuple[Relation, Relation]] = {}
-        """Subquery roots before and after rewriting, by id(). One that is tried as a join may end up as an `Apply`."""
+        """Subquery roots before and after rewriting, by id(), so that a failed join conversion does not repeat it."""
 
     # ---- relations -------------------------------------------------------------------------------
 
