@@ -58,7 +58,10 @@ class ShardServices:
         self.clock = clock = corrected_clock.machine
         self.blocking = blocking
         self.claimant: Reclaimer | None = None
-        """Set while the process is on the roster, the controller's list of live processes."""
+        """Answers leaders' queries about this process's locks and transactions.
+
+        None unless the process is on the roster, the controller's list of live processes.
+        """
         self._tasks = Tasks()
         self.client = ShardClient(host, network, nodes, clock)
         host.peers.on_answers = self.client.take_answers
@@ -82,7 +85,7 @@ class ShardServices:
 
     @property
     def controller(self) -> NodeId | None:
-        """The node that leads the meta shard, according to the local shard map."""
+        """The node of the cluster's controller, which is the meta shard's leader, according to the local shard map."""
         return self.client.router.shard_of(META_START).node or None
 
     async def _on_reclaim(self, asked: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:

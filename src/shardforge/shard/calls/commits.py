@@ -99,7 +99,7 @@ class Finish(TxnCall[Done], frozen=True, tag=15):
     lock_epoch: Timestamp = NO_LOCKS
     """Set by a transaction that wrote nothing. The call fails if the transaction has lost its locks."""
     ahead: bool = False
-    """Whether `timestamp` is a reserved one, which the oracle may not have reached yet."""
+    """Whether `timestamp` was reserved in the future (`Reserve`), so the oracle may not have reached it yet."""
     abandoned: bool = False
     """Whether the transaction abandoned a call that may still arrive."""
 
@@ -166,4 +166,4 @@ class Order(Call[Done], frozen=True, tag=21):
     command: Command
     txn: TxnId = TxnId(0)
     step: int = 0
-    """The attempt's sequence number. It keeps delayed file pieces of one attempt out of the files of the next."""
+    """The sequence number of the commit attempt, so that an attempt's delayed file pieces do not reach the next one."""

@@ -23,7 +23,7 @@ class Allocate(Call["News"], frozen=True, tag=30):
     count: int
     after: Timestamp = Timestamp(0)
     segment: Timestamp = INFINITY
-    """Identifies the newest segment that the caller has of the timeline, which maps timestamps to wall time."""
+    """Identifies the caller's newest segment of the timeline, the mapping from timestamps to wall time."""
     unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
     """Release 0.6.0 still sends these two fields, so their positions cannot be reused."""
@@ -52,7 +52,7 @@ class Renew(Call["News"], frozen=True, tag=33):
     incarnation: int
     oldest: Timestamp
     segment: Timestamp = INFINITY
-    """Identifies the newest segment that the caller has of the timeline, which maps timestamps to wall time."""
+    """Identifies the caller's newest segment of the timeline, the mapping from timestamps to wall time."""
 
 
 class Leave(Call["News"], frozen=True, tag=34):

@@ -1,4 +1,9 @@
-"""Defines the calls that establish when a replica on the caller's machine is current enough to read (rule R10)."""
+"""Defines the calls that establish when a replica on the caller's machine is current enough to read (rule R10).
+
+Such a replica (a *copy*) saves a call to the leader for each read. To read it at a timestamp, the caller asks the
+leader for a *read index*: the log index that the replica must have applied first. The answer also lists the commits
+that are still in progress, whose keys cannot be read from the replica yet.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from shardforge.shard.calls.messages import Answer, Call
 type Running = tuple[int, int, Sequence[bytes] | None]
 """A pending commit: its transaction, a lower bound on its timestamp, and its keys (None if there are too many)."""
 type Footprints = dict[int, Sequence[bytes]]
-"""For each commit that does not list its keys, the spans that cover them, by transaction.
+"""Maps each pending commit that does not list its keys to its *footprint*: spans that cover those keys.
 
 A commit with neither keys nor a footprint is assumed to affect every key.
 """

@@ -1,7 +1,8 @@
 """Defines the calls that a change feed uses to follow a leader's commits and to catch up on earlier ones.
 
 A *watch* is a buffer at the leader that collects a *hint* (commit timestamp and key) for each write to the watched
-spans.
+spans. The feed fetches the hints with `Pull`, and then the old and new values with `ReadChanges`. `VersionsIn` finds
+the commits that the watch missed. A timestamp is *closed* once no more commits can appear at or before it.
 """
 
 from __future__ import annotations

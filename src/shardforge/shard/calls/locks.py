@@ -46,7 +46,7 @@ class LockRow(TxnCall["Granted"], frozen=True, tag=8):
 
 
 class Granted(Answer, frozen=True, tag=110):
-    """For each key, whether it was locked, and its newest version. None means that the caller must use `LockRow`."""
+    """For each key, whether it was locked, and its newest version. If None, the caller must retry with `LockRow`."""
 
     lock_epoch: Timestamp
     """The timestamp of the leader's last lock reclaim, in which it asked every process for its locks.
@@ -82,13 +82,13 @@ class Wish(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
     vacant: LockStrength
     """The strength for a key without a row."""
     present: LockStrength | None
-    """The strength for a key with a row. If None, the row is only read, unless it may be being deleted."""
+    """The strength for a key with a row. If None, the row is read but not locked, unless its holder may delete it."""
     named: LockStrength | None = None
     """If set, the key is a unique index entry, and the row that it points to is also locked with this strength."""
 
     @property
     def is_proposal(self) -> bool:
-        """Whether the key is for a proposed row that yields to an existing one, as under ON CONFLICT."""
+        """Whether the key is for a row that is inserted only if no row exists there, as under ON CONFLICT."""
         return self.present is not self.vacant
 
 

@@ -1,8 +1,11 @@
 """Defines the calls that run a whole statement at a leader: a lone change or a short query.
 
-A *lone change* is a single-row write that is a transaction by itself. Its outcome is stored in a *receipt* until the
-sender confirms it. A leader may *decline* either call, in which case the call has no effect and the sender falls back
-to the general path.
+A *lone change* is a single-row write that is a transaction by itself, such as an autocommit UPDATE by primary key.
+Running it at the leader takes one round trip instead of separate calls to lock and to commit. The leader stores the
+outcome (a *receipt*) until the sender confirms that the response has arrived, so a lost response can be recovered.
+
+A leader may *decline* either call. The call then has no effect, and the sender runs the statement as a normal
+transaction.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Defines the base types of calls to a leader and of their answers.
+"""Defines the base types of the requests ("calls") to a shard's leader and of its responses ("answers").
 
-Within the leader's own process, these objects are passed directly, without serialization.
+Each call is addressed to one *tenure*, a period in which one replica leads the shard. Within the leader's own process,
+calls and answers are passed directly, without serialization.
 """
 
 from __future__ import annotations

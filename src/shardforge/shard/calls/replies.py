@@ -58,7 +58,7 @@ class Later[T](Awaited):
                 tell(reply, outcome)
 
     def break_off(self, error: DatabaseError) -> None:
-        """Fail with an error. `tell` calls this when a callback method of this object raises an exception."""
+        """Fail with an error. `tell` calls this if one of this object's methods raises while used as a callback."""
         self.settle(error)
 
     def settle_by(self, task: asyncio.Task[T]) -> None:

@@ -76,7 +76,10 @@ class Shard:
         self.leader = None if local is None else local.applied
         self.retired = False
         self.answered: list[TxnId] = []
-        """The lone changes (single-row transactions) whose responses have arrived. The next one confirms them."""
+        """The lone changes (single-row transactions) whose responses have arrived.
+
+        The next lone change sends this list, so that the leader can drop their stored outcomes.
+        """
         self.recovering_at = 0.0
         """When the span's next leader last reported that it is still recovering its intents."""
         self.listeners: list[Callable[[], None]] = []
@@ -132,7 +135,8 @@ class Shard:
     def reader(self, timestamp: int) -> VersionReader | None:
         """Return a reader for a replica on this machine that can serve `timestamp`, or None if there is none.
 
-        The replica has every commit up to the timestamp for each key for which the reader's `knows` returns True.
+        The caller must still check each key with the reader's `knows`. If that returns True, the replica has every
+        commit to the key up to the timestamp.
         """
         leader = self.leader
         if leader is not None:
@@ -259,7 +263,7 @@ class RemoteCall[A: Answer](Later[A]):
 
 
 class ShardClient:
-    """One node's map of the shards and their leaders."""
+    """One node's map from key spans to shard handles, and its outstanding calls to remote leaders."""
 
     def __init__(self, host: Host, network: Network, nodes: Callable[[], Iterable[NodeId]], clock: Clock) -> None:
         self.host = host

@@ -1,7 +1,10 @@
 """Declares the direct interface to a leader in the same process. `shard/leader/` implements it.
 
-A leader is itself a client of other shards, so the client package cannot import it. These are base classes rather than
-protocols, because compiled code calls the methods of a class much faster.
+A transaction that runs in the leader's process uses it to read, lock and commit without building calls or waiting.
+
+The interface is declared here because a leader is itself a client of other shards, so the client package cannot import
+the leader. These are base classes rather than protocols, because compiled code calls the methods of a class much
+faster.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from shardforge.storage.newest_cache import Entry
 
 
 class Tenure(ShardReader):
-    """One period of leadership of a shard, as far as a shard handle needs it for calls and reads."""
+    """One period of leadership of a shard. Declares only what a shard handle needs for calls and reads."""
 
     @property
     @abstractmethod
@@ -30,7 +33,7 @@ class Tenure(ShardReader):
 
     @abstractmethod
     def reads_at(self, timestamp: int) -> bool:
-        """Return whether the engine and the pending commits have every commit up to an allocated timestamp."""
+        """Return whether every commit up to `timestamp`, an allocated one, is either in the engine or pending here."""
 
     @abstractmethod
     def answer[A: Answer](self, call: Call[A]) -> Handled[A]:
@@ -90,7 +93,9 @@ class LocalAccess:
 
     @abstractmethod
     def vacant_since(self, txn: TxnId, keys: Sequence[bytes]) -> int | None:
-        """Return the timestamp since which none of the keys has had a row, or None if one may have a row or a lock."""
+        """Return the timestamp since which none of the keys has had a row, or None if any key may have a row
+        or lock.
+        """
 
     @abstractmethod
     def lock_vacant(self, txn: TxnId, step: int, keys: Sequence[bytes]) -> None:

@@ -1,5 +1,8 @@
 """Defines the shared memory in which a process publishes its state to the other processes of its machine.
 
+Those processes read its replicas' files directly (`mirror.py`). From this memory they learn, without a message, which
+keys have changed since, which commits are pending, and whether the leader still holds its lease.
+
 Each process has one *page*, which only that process writes, so no lock is needed. A page contains *boards*. A board is
 a ring buffer of change records (*notes*) about one replica.
 

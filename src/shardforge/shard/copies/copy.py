@@ -89,9 +89,10 @@ class Copy(VersionReader):
             del offers[:count]
 
     def note_miss(self, now_ns: int) -> None:
-        """Record a read that could not use the copy, and drop a read index whose pending commits block reads for long.
+        """Record a read that could not use the copy. Drop the read index if such misses have lasted `HIDING_NS`.
 
-        Those commits may have ended. Ending a commit allocates no timestamp, so nothing else would refresh the index.
+        The pending commits that the index lists may have ended by now. Ending a commit allocates no timestamp, so
+        nothing else would cause a new index to be fetched.
         """
         if self._pending.is_empty or not self.needs_read_index:
             return
@@ -100,12 +101,14 @@ class Copy(VersionReader):
             self._proven, self.reached, self._missed_since_ns = 0, None, 0
 
     def offer(self, index: ReadIndex, hear: Callable[[int], None]) -> None:
-        """Record a read index if it has a later timestamp than the last one, or the same with fewer pending commits.
+        """Record a read index if it has a later timestamp than the previous one, or the same with fewer pending
+        commits.
 
         The second case matters because the timestamp does not advance while nothing commits. `hear` reports the
         timestamp to this process's oracle.
         """
-        # A query without a snapshot scans just above the last timestamp seen, and this copy must refuse that scan.
+        # A query without a snapshot scans just above the newest timestamp that this process has seen. This copy must
+        # refuse such a scan, so the process has to see the index's timestamp first.
         hear(index.timestamp)
         offers = self._offers
         last = offers[-1] if offers else self.reached

@@ -1,9 +1,12 @@
-"""Implements *mirrors*: readers for a replica that another process on this machine owns.
+"""Implements *mirrors*: readers for a replica that another process on this machine (its *owner*) has open.
 
-A mirror opens the replica's files read-only, and follows the notes that the owner publishes in shared memory
-(`boards`). Catching up with the files costs as much as a call, and far more if there are many files. So the notes carry
-the new versions, reads overlay them on the engine, and the engine catches up periodically. The note for a large batch
-carries only keys. The mirror is *behind* on those keys, and catches up when one of them is read.
+A mirror saves a call to the leader for each read. It opens the replica's files as a read-only engine, which sees the
+owner's later writes only after a *catch-up*. A catch-up costs as much as a call, and far more if there are many files,
+so it runs only periodically.
+
+In between, the mirror reads the change records (*notes*) that the owner publishes in shared memory (`boards`). The
+notes carry the new versions, and reads overlay them on the engine. The note for a large batch carries only keys. The
+mirror is then *behind* on those keys, and catches up when one of them is read.
 
 Invariant: the owner publishes a batch before writing it, and the mirror reads the notes after each catch-up. So the
 mirror knows every key that has changed in its engine or is about to. Its row cache and its cache of deleted spans
@@ -46,7 +49,7 @@ DUE_BYTES: Final = BEHIND_BYTES_MAX // 16
 
 
 class Mirror(Copy):
-    """A follower in another process."""
+    """A mirror of a follower. Like any follower, it needs a read index from the leader to serve a timestamp."""
 
     def __init__(self, owner: NodeId, lent: Lent, board: Board, engine: MirrorEngine, cache: NewestCache) -> None:
         super().__init__(owner, engine, cache, Gaps())

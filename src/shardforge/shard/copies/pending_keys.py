@@ -1,4 +1,7 @@
-"""Tracks the keys of a leader's pending commits in another process. Reads of these keys must go to the leader.
+"""Tracks the keys of a leader's pending commits, for a process that reads a local replica instead of that leader.
+
+The replica may not have those commits yet, so reads of their keys must go to the leader. The leader describes the
+commits with `running`, and the reading process looks up keys in `PendingKeys`.
 
 A commit's *floor* is a lower bound on its timestamp. A large commit reports a *footprint*, a few spans that cover its
 keys, instead of the keys themselves.
@@ -51,7 +54,10 @@ class PendingKeys:
         self._listed: dict[int, tuple[int, Sequence[bytes]]] = {}
         """The floor and the sorted keys of each commit that lists its keys."""
         self._large: dict[int, tuple[int, Sequence[bytes] | None]] = {}
-        """The floor and the footprint of each other commit. None means all keys."""
+        """The floor and the footprint of each commit that does not list its keys.
+
+        A footprint of None means all keys.
+        """
         self._counts: dict[bytes, int] = {}
         """The number of commits on each key. A committed but unresolved one may share a key with a later one."""
         for txn, floor, keys in commits:

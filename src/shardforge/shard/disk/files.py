@@ -44,7 +44,10 @@ from shardforge.storage.wal.recovery import has_segments
 KEPT = "read-only"
 """The name of the file that marks a corrupt shard with no other replica as read-only."""
 QUARANTINE = "quarantine"
-"""The name of the file that records why a replica's rows may be wrong. Lost commits listed in `KEPT` also count."""
+"""The name of the file that records why a replica's rows may be wrong.
+
+A replica is also quarantined if its `KEPT` file lists lost commits.
+"""
 
 
 class ReadOnly(msgspec.Struct, frozen=True):
@@ -67,7 +70,7 @@ class ShardFiles(ABC):
     damage: DamageError | None = None
     """Corruption that was found outside the engine and the log."""
     quarantine = ""
-    """Why the replica may silently return wrong rows, or empty. Valid once the files are open."""
+    """Why the replica may silently return wrong rows, or empty if it is not quarantined. Set by `open`."""
     has_unstored_quarantine = False
     """Whether `store_quarantine` still needs to be called."""
 
@@ -145,7 +148,7 @@ class ShardFiles(ABC):
         self.has_unstored_quarantine = False
 
     def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
-        """Ensure that a backup copy of the engine exists, as of entry `since` or later. Raises OSError."""
+        """Ensure that a backup copy of the catalog in `engine` exists, as of entry `since` or later. Raises OSError."""
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:  # noqa: B027
         """Persist the shard's span, epoch and replicas, for operators and for the next start."""
@@ -274,7 +277,7 @@ class DiskFiles(ShardFiles):
         return engine, log
 
     def _check_data_left(self, path: Path) -> None:
-        """Raise DamageError if a member has lost both its log and its data. Creating a new log would hide the loss."""
+        """Raise DamageError if a Raft member has lost both its log and its data. A new log would hide the loss."""
         make_durable_folder(self._files, self._folder.wal)
         with closing(self._engine(path)) as engine:
             if not applied_of(engine).index and self._directory.read_metadata(self._shard).replicas:

@@ -1,15 +1,15 @@
 """Handles a full disk for one replica (docs/internals/storage-and-repair.md).
 
-A leader reserves space in its log before it creates an entry. Commands that do not fit are rejected up front, so that
-they do not block later entries:
+A leader preallocates space in its log before it creates an entry. Commands that do not fit are rejected up front, so
+that they do not block later entries:
 
-    new values              are rejected once the disk is full, or the log could not keep its spare space
+    new values              are rejected once the disk is full, or if less than SPARE_BYTES would remain in the log
     deletes                 may use most of that spare space, and the node's reserve file
     all other commands      are never rejected, because transactions and timestamps depend on them
 
-An entry that is already in the log must be written and applied, so that work waits for space. Only operations that are
-safe to retry may wait here: they must raise NoSpaceError, or an out-of-space OSError, before making any change that is
-not idempotent.
+An entry that is already in the log must be written and applied, so these operations are retried until there is space
+(`Room.found_for`). They must be safe to retry: they must raise NoSpaceError, or an out-of-space OSError, before making
+any change that is not idempotent.
 """
 
 from __future__ import annotations

@@ -41,9 +41,9 @@ class NodeSpace:
         self._until_look = (space.free - full_mark(space.total, unwritten)) // _LOOKS_BEFORE_FULL
 
     async def taken(self, size: int) -> None:
-        """Account for bytes that a log has allocated, and measure again if due.
+        """Account for bytes that a log has allocated, and measure the disk again if they add up to enough.
 
-        Writers can fill a disk very quickly.
+        Measurements are triggered by bytes written because writers can fill a disk very quickly.
         """
         self._until_look -= size
         if self._until_look < 0 and self.watch is not None:

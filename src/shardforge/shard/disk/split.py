@@ -1,8 +1,10 @@
 """Computes the result of a shard split. The result is the same on every replica and in every replay.
 
-A `Split` is the only command in its entry, and is applied in two steps. First, the child is created from a checkpoint
-of the parent's engine, minus the keys that stay with the parent. Its log starts at `FIRST`. Second, one batch shrinks
-the parent's span, increments its epoch, removes the child's keys, and marks the entry as applied.
+The *parent* shard keeps the keys below the split key, and a new shard, the *child*, gets the others.
+
+A `Split` is the only command in its log entry (index i below), and is applied in two steps. First, the child is created
+from a checkpoint of the parent's engine, minus the keys that stay with the parent. Its log starts at `FIRST`. Second,
+one batch shrinks the parent's span, increments its epoch, removes the child's keys, and marks the entry as applied.
 
     engine at i-1  --checkpoint-->  child: durable in its folder  -->  parent: keys removed, span, epoch, applied i
 

@@ -1,7 +1,9 @@
 """Keeps a replica from contradicting Raft votes and acknowledgements that its disk may have lost.
 
-A disk that was copied or rolled back lacks the votes that the original has cast, and the entries that it has
-acknowledged, since then. A *floor* is an upper bound on both, derived from the state of the other voters. Once a
+A node that starts from a copied or rolled-back disk has forgotten the votes that it cast, and the entries that it
+acknowledged, after the copy was made. It could vote twice in a term, or help to elect a leader that lacks committed
+entries. A *floor* is an upper bound on the forgotten terms and entries, derived from the state of the other voters. The
+host passes incoming Raft messages through `admit`, which treats the replica as if it had reached its floor. Once the
 replica has caught up beyond its floor, the floor has no effect. See docs/internals/identity.md.
 
 PURE.

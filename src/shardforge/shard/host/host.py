@@ -126,7 +126,8 @@ class Host:
         self.leases_asked = 0
         self._rest = IdleDetector(AT_REST_NS)
         self._unwritten = 0
-        self._unwritten_lull = IdleSkipper(longest_seconds=4 * LULL_SECONDS)  # the sum can only fall while shards sleep
+        # The total can only fall while shards sleep.
+        self._unwritten_lull = IdleSkipper(longest_seconds=4 * LULL_SECONDS)
         self._replicas_lull = IdleSkipper(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
         self.surroundings = surroundings = PeerConditions(self.gate, self.timing.election_us - self.timing.promise_us)
@@ -334,7 +335,7 @@ class Host:
 
     @property
     def slumber(self) -> int | None:
-        """A token that is constant while all local data shards sleep, or None while any is awake.
+        """A value that stays the same while all local data shards are asleep (quiesced), or None while any is awake.
 
         Periodic work is skipped while it is unchanged. It is always None if the node has few replicas or little disk
         space.
@@ -345,7 +346,7 @@ class Host:
 
     @property
     def stillness(self) -> object:
-        """A token that is constant while all data shards sleep and no reads or locks are served, otherwise None."""
+        """Like `slumber`, but it also changes or is None when log entries are written or leases are checked."""
         slumber = self.slumber
         if slumber is None or self.sleep.lone or not self.at_rest():
             return None

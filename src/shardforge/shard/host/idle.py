@@ -1,4 +1,10 @@
-"""Detects when a node is idle, so that its periodic work can be skipped. PURE."""
+"""Detects when a node is idle, so that its periodic work can be skipped.
+
+A node with many sleeping shards would otherwise visit all its replicas in every round of every background job. A job
+passes `IdleSkipper` a value that changes whenever there may be new work, and skips the round if the value is unchanged.
+
+PURE.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +63,7 @@ class IdleSkipper:
     def since(self) -> float | None:
         """When the state last changed, or None while the node is busy.
 
-        Another skipper can use this value as its state.
+        Another `IdleSkipper` can use this value as its state.
         """
         return None if self._state is None else self._changed_at
 

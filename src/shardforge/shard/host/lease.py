@@ -1,8 +1,8 @@
 """Implements a shard leader's lease. While the lease is held, no other replica can have become leader.
 
-A read is linearizable if the lease is held at some point after the read started. The expiry time is computed once and
-cached until it passes. Anything that may end the lease early (a leadership transfer, a new member, a lost leadership)
-must call `drop`.
+The lease lets the leader serve reads without contacting its followers: a read is linearizable if the lease is held at
+some point after the read started. The expiry time is computed once and cached until it passes. Anything that may end
+the lease early (a leadership transfer, a new member, a lost leadership) must call `drop`.
 
 Source: Ongaro's thesis, section 6.4.1.
 """
@@ -45,7 +45,7 @@ class Lease:
     def held(self, upkeep: bool = False) -> bool:
         """Return whether the lease is held now.
 
-        An `upkeep` check serves no client, so the node still counts as idle.
+        Background work passes `upkeep`, so that its check does not count as activity on an otherwise idle node.
         """
         if self._endless:
             return True

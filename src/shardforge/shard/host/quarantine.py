@@ -70,6 +70,6 @@ async def accept_loss(host: Host, shard: ShardId) -> None:
 
 
 def _announce(host: Host, replica: Replica) -> None:
-    """Restart the affected tenures, which invalidates all copies, read indexes and watches of their shards."""
+    """Restart the affected tenures, which invalidates the local readers and change feed buffers of their shards."""
     replica.group.rouse()  # the reports of sleeping groups are cached
     host.announce(replica)

@@ -1,4 +1,9 @@
-"""Serves replica state to other nodes: either a snapshot that Raft has announced, or the current state."""
+"""Serves a replica's state to other nodes, so that they can build or repair their own replica.
+
+The receiver pulls the data (`shard/snapshot/fetch.py`), either as key-value pairs or as files. Each request names a
+*pin*: a fixed state of the engine that this node retains for the transfer. The pin comes from a snapshot that Raft has
+announced, or from a `PRESENT` request, which pins the current state.
+"""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ class Ticker:
         if not self._timing.may_skip_heartbeats:
             return 1  # batched ticks could make a short timeout expire between two heartbeats
         groups = [replica.group for replica in self._host.awake()]
-        # `hurries` remains set on the winner of an expedited election.
+        # `hurries` marks an expedited election, and remains set on its winner.
         calm = self._host.meta_leads and self._host.slumber is not None
         if self._sleep.hurries or (not calm and any(group.lead is None or group.hurries for group in groups)):
             return 1

@@ -1,9 +1,10 @@
 """Handles the calls of large transactions and bulk loads, which send intents and files before COMMIT (`txn.bulk`).
 
-A large transaction *streams* its writes to the shard as intents (provisional values) while it runs. Streamed intents
-have no pending commit, so readers neither see them nor wait for them. Row locks exclude other writers. At COMMIT,
-`prewrite_large` adds the pending commit, and `order` proposes the commands that carry the files. Calls carry a *step*,
-a per-transaction sequence number by which the leader rejects delayed calls.
+A large transaction *streams* its writes to the shard as intents (provisional values) while it runs. Readers wait only
+for keys that have a *pending commit*, the leader's in-memory entry for a commit in progress. Streamed intents have no
+such entry, so readers neither see them nor wait for them. Row locks exclude other writers. At COMMIT, `prewrite_large`
+adds the pending commit, and `order` proposes the commands that carry the files. Calls carry a *step*, a per-transaction
+sequence number by which the leader rejects delayed calls.
 
 Invariant: a key has at most one intent. An index entry has no lock of its own, so its next writer may arrive before the
 previous writer's `Finish`. The next writer then waits in `way_cleared`.
@@ -61,7 +62,7 @@ WAY_SECONDS: Final = 10.0
 def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
     """Whether no other transaction can still commit the keys.
 
-    With `resolved`, no committed intent may remain either.
+    With `resolved`, the keys must also be free of intents that are committed but not yet turned into versions.
     """
     return not leader.meets_stream(holder.txn, keys) and not _commit_in_way(leader.pending, holder.txn, keys, resolved)
 
@@ -112,7 +113,7 @@ async def stream(leader: Leader, call: Stream) -> Granted:
         )
     if call.retracted:
         await _logged(leader, Resolve(txn, Timestamp(0), call.retracted), holder)
-        # A duplicate call must not remove keys that a later step has streamed, or modify them during `Finish`.
+        # Skip this for a duplicate call: a later step may have streamed the keys again, or `Finish` may be running.
         if holder.stream_step == call.step and leader.holders.get(txn) is holder:
             for key in call.retracted:
                 holder.streamed.pop(key)
@@ -229,10 +230,11 @@ def _present_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, i
 
 
 async def _note_repetition(leader: Leader, command: Ingest | Commit, before: dict[bytes, int]) -> None:
-    """Schedule a sweep if a load overwrote existing keys, as when it is retried after a leader change.
+    """Schedule garbage collection if a load overwrote existing keys, as when it is retried after a leader change.
 
-    Other loads overwrite nothing, even if their keys interleave with older ones, as the sorted runs of an index do. If
-    the tenure ends before the span is marked dirty, the call fails and the load is retried again.
+    Other loads overwrite nothing, even if their keys interleave with older ones, as the sorted runs of an index do. The
+    span is marked dirty so that the garbage collector scans it. If the tenure ends before that, the call fails and the
+    load is retried again.
     """
     leader.check()
     if any(leader.changed_at(key) > timestamp for key, timestamp in before.items()):

@@ -1,7 +1,9 @@
-"""Handles the calls that read a shard's changes between two timestamps, using `storage/changes.py`.
+"""Handles the calls that read a shard's changes between two timestamps, for change feeds and incremental backups.
 
-A request to list versions is rejected if deletions in its range may have been garbage-collected. A backup also reads
-the deletions that are retained for it, so it relies on its protected timestamp instead (`txn/feeds/history.py`).
+`storage/changes.py` finds the changed keys. Its readers are expensive to build, so the leader caches a few.
+
+`VersionsIn` is rejected if deletions in its time range may have been garbage-collected. `ReadChangedPortion` has no
+such check: a backup holds a protected timestamp, which retains the deletions that it needs (`txn/feeds/history.py`).
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ _RESERVED_US: Final = 60_000_000
 
 
 async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
-    """List applied versions. Raises 72000 if some may have been collected."""
+    """List the applied versions in a span and time range. Raises 72000 if some may have been garbage-collected."""
     _check_kept(leader, call.after)
     found, resume = await _read(
         leader, call, lambda one: one.versions(call.start, call.end, call.until, call.count_max)

@@ -247,18 +247,18 @@ class Decision(_CommitCall[Decided]):
         """Set the commit timestamp, validate the transaction's reads (rule R3), and propose its entry."""
         commit, reads = self._standing_commit(), self._call.reads
         self._timestamp = timestamps[first]
-        # A scan without a snapshot does not wait for a commit above the last timestamp that its process has seen (rule
-        # R2). So the oracle must learn this timestamp before the pending commit exposes it. A commit with intents in
-        # this shard exposes only its floor until `Finish`, because its timestamp may be a reserved one.
+        # The oracle must learn this timestamp before the pending commit exposes it, because a scan without a snapshot
+        # does not wait for commits above its process's last seen timestamp (rule R2). A commit with intents here
+        # exposes only its lower bound (`floor`) until `Finish`, because its timestamp may be reserved.
         if commit.phase is _PREWRITTEN:
             self.leader.oracle.hear(self._timestamp)
             commit.timestamp = self._timestamp
         if reads is None or try_check_reads(self.leader, commit.txn, reads, self._timestamp):
             self._propose(commit)
         else:
-            # Validation took too long or found a conflict. The conflict may be a later commit of this turn that has no
-            # timestamp yet. By the time the task validates again, that commit has a later timestamp and does not
-            # conflict.
+            # Validation took too long or found a conflict. The conflict may be spurious: a later commit of this turn
+            # has no timestamp yet. By the time the task validates again, that commit has a later timestamp, and no
+            # longer conflicts.
             self._in_task(partial(self._check_slowly, reads))
 
     async def _check_slowly(self, reads: Reads) -> None:

@@ -1,8 +1,12 @@
 """Decides when a shard's dirty key prefixes no longer contain garbage and can be forgotten.
 
-A shard tracks the prefixes of recently written keys in two generations (`shard/state/dirty_prefixes.py`). A generation
-is clean once the garbage of all its commits has been collected, which the leader determines from its garbage queue and
-its sweeps. A mistake here cannot lose a row. It would only leave garbage that no later leader looks for.
+A shard records the prefixes of recently written keys (`shard/state/dirty_prefixes.py`), so that a *sweep*, the garbage
+collector's scan for obsolete versions, can skip all other keys. The prefixes are kept in two generations, and new
+writes go to the newer one. Once the garbage of all commits in the older generation has been collected, the leader
+proposes `Age`, which drops that generation and starts a new one.
+
+The garbage collector decides this from its queue and its sweeps. A mistake here cannot lose a row. It would only leave
+garbage that no later leader looks for.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ BUSY_US = 60_000_000
 
 
 class DirtWatch:
-    """One leader's view of the shard's generations of dirty prefixes."""
+    """Tracks one leader's progress in cleaning the older generation, and proposes to drop it."""
 
     def __init__(self, leader: Leader, now_us: int) -> None:
         self.swept = Timestamp(0)
@@ -58,7 +62,7 @@ class DirtWatch:
         return is_idle or not dirt.number or now_us - self._aged_us >= BUSY_US
 
     def age(self, now_us: int) -> None:
-        """Drop the older generation, which the caller knows to be clean."""
+        """Propose to drop the older generation and start a new one. The caller knows that the older one is clean."""
         leader, dirt = self._leader, self._leader.machine.dirt
         self._ordered, self._aged_us = True, now_us
         leader.propose(Age(dirt.number), partial(self._aged, dirt.number, dirt.is_wide))

@@ -43,7 +43,7 @@ def announce(leader: Leader, holder: Holder | None, commit: PendingCommit) -> No
         listener.note(commit.keys, commit.timestamp)
     if holder is not None and holder.writes:
         note_superseded(leader.garbage, holder.writes, holder.locks, commit.timestamp, rewrites=holder.rewrites)
-    elif commit.keys:  # it was prepared under an earlier tenure
+    elif commit.keys:  # an earlier leader wrote its intents
         leader.note_unqueued(commit.timestamp)
 
 
@@ -91,7 +91,7 @@ def _resolve(leader: Leader, commit: PendingCommit, prepared: bool, verdict: Ver
         return
     if isinstance(verdict, Committed):
         commit.show()
-    # Later writers of the same keys follow the resolution in the log. Readers wait until aborted intents are removed.
+    # Later writers of these keys come after the resolution in the log. Readers wait until aborted intents are removed.
     if commit.spans is None:
         Resolution(leader, commit.txn, verdict, commit.intents, size).begin(deferred=commit.committed)
     else:
@@ -120,7 +120,7 @@ async def finish_slowly(leader: Leader, txn: TxnId, verdict: Verdict, *, ahead: 
         except DatabaseError:
             leader.renew()  # the next tenure recovers the intents
             raise
-        if commit.intents and streamed is None and not holder.writes:  # it was prepared under an earlier tenure
+        if commit.intents and streamed is None and not holder.writes:  # an earlier leader wrote its intents
             leader.note_unqueued(timestamp_of(verdict))
         _resolve(leader, commit, prepared, verdict, holder.streamed_bytes or size_of(holder.writes))
     written = iter(holder.writes) if streamed is None else map(_as_write, streamed.items())
@@ -163,7 +163,7 @@ def list_pending(leader: Leader, _call: ListPending) -> PendingTxns:
 
 
 def forget_records(leader: Leader, call: ForgetRecords) -> Done:
-    """Remove commit records with the next entry, without waiting. A record that survives is cleaned up later."""
+    """Propose the removal of commit records with the next entry, without waiting. Leftovers are cleaned up later."""
     done = partial(_forgotten, leader)
     for txn, anchor in call.records:
         leader.defer(Forget(txn, anchor), done)

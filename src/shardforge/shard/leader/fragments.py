@@ -23,7 +23,7 @@ from shardforge.shard.state.command import Assemble, Command, Fragment, Outcome,
 from shardforge.storage import mvcc
 
 FRAGMENT_BYTES = limits.declare(__name__, "FRAGMENT_BYTES", 1 << 20, small=1000)
-"""A value of up to two fragments stays in its command."""
+"""A value of up to twice this size is not split, and stays in its command."""
 UNDER_WAY: Final = 2
 """The maximum number of one value's fragments in flight, which bounds the delay for other commands."""
 
@@ -73,7 +73,7 @@ class Fragments:
             return
         if outcome is not Outcome.APPLIED:
             self._failed = True
-            # Assemble is then certain to be rejected, and only removes the other fragments.
+            # Assemble is now certain to be rejected. It is proposed only to remove the fragments already applied.
             if outcome is not Outcome.UNKNOWN:
                 self._log.propose(self._last, lambda _: None)
             self._done(outcome if outcome is Outcome.NO_ROOM else Outcome.REFUSED)

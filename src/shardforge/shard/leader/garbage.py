@@ -1,4 +1,4 @@
-"""Garbage-collects the row versions that no reader can need.
+"""Garbage-collects the row versions that no reader can need, in all shards that this node leads.
 
 A write makes the previous version obsolete as of its commit timestamp, so most garbage is known without scanning. Each
 shard has a queue of superseded versions in commit order, which is drained up to the GC *horizon*: the oldest snapshot
@@ -6,16 +6,17 @@ in the cluster or the start of the retention period, whichever is earlier. Only 
 retention.
 
 A `sweep` scans for garbage that is not queued: versions from before this node led the shard, versions replaced by very
-large transactions, and those of a queue that was dropped for being too long. It reads only the shard's dirty spans
-(`shard/state/dirty_prefixes.py`).
+large transactions, and those of a queue that was dropped for being too long. It reads only the shard's recently written
+("dirty") spans (`shard/state/dirty_prefixes.py`).
 
-Queue entries below the horizon are *ripe*. They are collected in key order with a single iterator. When there are many,
-a few are deferred as *stepping stones*, which break up long runs of RocksDB tombstones (`shard/leader/sweep.py`).
+Queue entries below the horizon are *ripe*. They are collected in key order with a single iterator. Removing many
+adjacent versions leaves a long run of RocksDB tombstones, which a scan must skip in one blocking step. So a few
+versions are left in place for a while as *stepping stones*, which break up the run (`shard/leader/sweep.py`).
 
-The horizon advances with the last allocated timestamp, so in an idle cluster the collector allocates one when the
-retention of some garbage has expired.
+The horizon advances only with the last allocated timestamp. In an idle cluster, the collector therefore allocates a
+timestamp itself when the retention of some garbage has expired.
 
-Collection is a replicated command that lists engine keys. It is deferred, so that it shares an entry with other
+Collection is a replicated command that lists engine keys. It is deferred, so that it shares a log entry with other
 commands.
 
 Invariant: each key's newest version at or before the horizon is kept, unless it is a tombstone.
@@ -149,7 +150,10 @@ class GarbageCollector:
         self._unswept: dict[ShardId, Timestamp] = {}
         """Shards that may have unqueued garbage, from before their tenure or up to the given timestamp."""
         self._awaited: dict[ShardId, Timestamp] = {}
-        """The horizon at which to sweep each shard: its first `unqueued_until`, so later commits cannot delay it."""
+        """The horizon at which to sweep each shard.
+
+        It is the first `unqueued_until` seen, so that later commits cannot keep postponing the sweep.
+        """
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep left stepping stones, with a monotonic-clock deadline for removing them."""
         self._announced_us = retention_us
@@ -174,9 +178,9 @@ class GarbageCollector:
         self._unswept[leader.replica.id] = Timestamp(0)
 
     def inherit(self, leader: Leader) -> None:
-        """Take over the queue of a tenure that is ending.
+        """Take over the garbage queue of a tenure that is ending.
 
-        This node may lead its keys again, for example after a split.
+        The queue is worth keeping because this node may lead the same keys again, for example after a split.
         """
         self._forget_sweeps(leader.replica.id)
         self._watches.pop(leader.replica.id, None)
@@ -445,7 +449,7 @@ class GarbageCollector:
         """Remove a shard's retained deletions that no backup needs any longer."""
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         while leader.open and (found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND))):
-            horizon = self._oracle.horizon  # a protected timestamp that is not known here yet is above `oldest`
+            horizon = self._oracle.horizon  # any protected timestamp not yet known here is above `oldest`
             keys = mvcc.forgotten_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
             if keys:
                 leader.defer(Collect(keys), _ignore)

@@ -81,7 +81,7 @@ class Holder:
     def __init__(self, txn: TxnId) -> None:
         self.txn = txn
         self.step = 0
-        """The sequence number of the transaction's latest call."""
+        """The transaction's latest *step*: the sequence number of its calls, by which delayed calls are detected."""
         self.locks: KeyTable[int] = KeyTable()
         """The rows that the transaction holds or waits for, each with the version that a write would replace."""
         self.claims: ClaimIndex | None = None
@@ -185,7 +185,7 @@ class Leader(Tenure):
         self.changed = Signal()
         """Signalled when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
         self._leased = 0
-        """The newest timestamp that can be read without checking the lease: it was held after that allocation."""
+        """Reads up to this timestamp skip the lease check, because the lease was held after it was allocated."""
         self._fragmented = 0
 
     @property
@@ -372,7 +372,10 @@ class Leader(Tenure):
             raise lost_locks()
 
     def stands(self, txn: TxnId, lock_epoch: int) -> bool:
-        """Whether the transaction's process is alive and has missed no reclaim since `lock_epoch` (rules R4, R8)."""
+        """Whether the transaction's locks are still valid (rules R4, R8).
+
+        They are if its process is alive and has missed no lock reclaim since `lock_epoch`.
+        """
         incarnation = incarnation_of(txn)
         missed: dict[int, Timestamp] = self.machine.ledger.missed
         return incarnation in self.oracle.members and lock_epoch >= missed.get(incarnation, 0)
@@ -433,7 +436,7 @@ class Leader(Tenure):
     def release(self, holder: Holder) -> asyncio.Task[None] | None:
         """Release the locks of a dismissed holder. If there are many, do so in a task and return that task."""
         if self.spans and self.spans.pop(holder.txn, None) is not None:
-            # The replaced versions were not tracked, since the row locks were dropped.
+            # The versions that it replaced were not tracked, because span locks had replaced its row locks.
             self.note_unqueued(self.oracle.last)
         if holder.committing:
             self.changed.send()

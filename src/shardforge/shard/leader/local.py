@@ -1,7 +1,7 @@
-"""Implements `LocalAccess`, the direct interface to a leader in this process, which documents its methods.
+"""Implements `LocalAccess`, through which a transaction uses a leader in its own process without sending a call.
 
-The transaction and SQL layers access a leader only through calls and this interface. This module also re-exports the
-few names from `shard/leader/` that they need.
+The methods are documented in `shard/client/local_access.py`. The transaction and SQL layers access a leader only
+through calls and this interface. This module also re-exports the few names from `shard/leader/` that they need.
 """
 
 from __future__ import annotations

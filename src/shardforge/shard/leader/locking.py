@@ -4,7 +4,8 @@
 carries a *step*, a per-transaction sequence number by which the leader rejects delayed calls.
 
 A *wish* specifies the lock strength for a key depending on whether the key has a row. A *claim* is a lock that exposes
-an uncommitted value to other writers. Claims that may conflict are grouped under a common *guard* key.
+an uncommitted value to other writers, so that they can check deferrable keys and exclusion constraints against it.
+Claims that may conflict are grouped under a common *guard* key.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class _Offers:
         self._holder = holder
         self._size = 0
         self.has_met = False
-        """Whether the key of a proposed row already has a row, or may get one from another transaction."""
+        """Whether a key that ON CONFLICT wants to insert already has a row, or may get one from another transaction."""
         self.named: list[tuple[bytes, LockStrength, Offered]] = []
 
     def take_all(self, keys: Sequence[bytes], wish: Wish) -> list[Offered]:
@@ -202,7 +203,7 @@ def lock_next(leader: Leader, call: LockNext) -> NextLocked:
 
 
 def lock_claims(leader: Leader, call: LockClaims) -> ClaimsLocked:
-    """Atomically lock claims and list other transactions' claims, so only the later of two writers sees the other."""
+    """Lock claims and list other transactions' claims, atomically, so only the later of two writers sees the other."""
     holder = _at_step(leader, call.txn, call.step)
     return ClaimsLocked(leader.lock_epoch, [_claim_under(leader, holder, guard, keys) for guard, keys in call.guards])
 

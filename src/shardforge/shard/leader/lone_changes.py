@@ -1,12 +1,15 @@
 """Executes *lone changes*: single-row transactions that the leader locks, computes and commits in one call.
 
+An example is an autocommit `UPDATE t SET n = n + 1 WHERE id = 7`. It takes one round trip, and many such updates of the
+same row can commit in one log entry.
+
 The lone changes of one round of group commit (a *turn*) form a batch, with one lock holder, one pending commit and one
 command. Each change gets its own timestamp in order of arrival, so it may depend on an earlier change of its batch. A
 change waits for an earlier batch, or for a transaction that holds its row (`lone_waits`). On any other conflict the
-change is *declined*: it has no effect, and its sender falls back to the general path.
+change is *declined*: it has no effect, and its sender runs the statement as a normal transaction (the general path).
 
-Invariant: a call is executed at most once, and all duplicates get the same answer (`receipts`). The locks exist only
-within the tenure, so lock reclaims do not involve them (rule R4).
+Invariant: a call is executed at most once, and all duplicates get the same answer, which the batch stores in a
+*receipt* (`receipts`). The locks last only while this replica leads, so a new leader need not recover them (rule R4).
 """
 
 from __future__ import annotations
@@ -142,7 +145,7 @@ class Batch(Writer):
         if wait is not None:
             wait.pass_row_to(self.txn)
         for key, strength, version in draft.locks:
-            # A batch that already holds the row bypasses an overdue waiter.
+            # A batch that already holds the row takes precedence even over a waiter that has waited too long.
             if not self.leader.locks.acquire(key, self.txn, strength):
                 assert not list(self.leader.locks.holders_against(key, self.txn, strength)), "the draft found it free"
                 self.leader.locks.impose(key, self.txn, strength)

@@ -79,7 +79,7 @@ class LoneWait:
             self._deadline = self._deadline or loop.time() + timeout_ms / 1000
             self._timer = loop.call_later(max(0.0, self._deadline - loop.time()), end, lock_timeout())
         self._key, strength = obstacle
-        leader.locks.release(self._draft.key, txn)  # its first lock was too weak for a change of a key (rule R11)
+        leader.locks.release(self._draft.key, txn)  # an earlier lock was too weak to change a key (rule R11)
         self._leave_queue = leader.waits.enqueue(leader.locks, self._key, txn, strength, txn, began_us, end)
 
     def decline(self) -> None:
@@ -123,7 +123,7 @@ class LoneWait:
             if follower is None:
                 return
             lone.compute_again(follower)
-            # It needs a stronger lock than the batch can get, and keeps its position in the queue.
+            # That waiter needs a stronger lock than the batch can get, and keeps its position in the queue.
             if follower.lone_wait is not None:
                 return
 

@@ -117,12 +117,12 @@ class Orphans:
 
     async def _drop(self, txn: TxnId) -> None:
         leader = self._leader
-        await leader.oracle.reach(INFINITY)  # it may have committed at a reserved timestamp; hold its locks until then
+        await leader.oracle.reach(INFINITY)  # a commit at a reserved timestamp keeps its locks until then
         await leader.idle(txn)
         commit = leader.pending.commits.get(txn)
         if commit is None or commit.phase is Phase.PREWRITTEN:
             await finish_slowly(leader, txn, ABORTED, ahead=False)
-        # It may have committed. Its intents keep blocking writers until they are resolved.
+        # The transaction may have committed. Its intents keep blocking writers until they are resolved.
         elif (holder := leader.dismiss(txn)) is not None:
             leader.release(holder)
 

@@ -1,4 +1,8 @@
-"""Pauses bulk loads and large transactions so that a shard can be split or merged. Small commits continue."""
+"""Pauses bulk loads and large transactions so that a shard can be split or merged. Small commits continue.
+
+The code that splits or merges runs inside `loads_paused`, which first waits for the running loads to end. Each new load
+waits in `load_admitted` until the pause is over.
+"""
 
 from __future__ import annotations
 
@@ -52,5 +56,8 @@ async def load_admitted(leader: Leader, txn: TxnId) -> None:
 
 
 def _awaited(leader: Leader) -> bool:
-    """Whether the pause is waiting only for a holder of many locks, which may be the very load that it holds back."""
+    """Whether the pause waits only for a holder of many locks.
+
+    New loads are admitted then, because that holder may be the very load that is waiting for the pause to end.
+    """
     return leader.occupied and not leader.pending.commits

@@ -1,8 +1,8 @@
 """Lists the calls that a quarantined leader still serves. All others fail with XX001.
 
-A replica is quarantined if it may silently return wrong rows (`shard/host/quarantine.py`). Every read, lock, commit,
-feed and backup needs a call to the leader, or `Leader.may_read` in the leader's process. A new call type is rejected by
-default, until it is listed here.
+A replica is quarantined if it may silently return wrong rows (`shard/host/quarantine.py`). Rejecting calls is enough to
+hide those rows, because every read, lock, commit, feed and backup needs a call to the leader, or else passes the same
+check in `Leader.may_read`. A new call type is rejected by default, until it is listed here.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Gives reads priority over intent resolution. They share one thread, and only reads have a waiting client.
 
-A query is often a chain of short reads. Without pauses between resolution steps, each read would wait for a whole step.
+After a commit, the leader turns the transaction's provisional writes (intents) into row versions in background steps
+(`resolution`). A query is often a chain of short reads, and each of them would wait for a whole step. So while reads
+are arriving, the steps are smaller and have pauses between them.
 
 Invariant: each resolving transaction makes a step about once per `PAUSE_SECONDS`, regardless of the read load.
 """

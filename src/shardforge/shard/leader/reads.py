@@ -1,6 +1,11 @@
-"""Handles read calls. A reader waits for pending commits that may commit at or before its timestamp (rule R2).
+"""Handles the calls that read keys and spans at a shard's leader.
 
-A commit that prewrites after the call arrives gets a later timestamp, so checking the pending commits once is enough.
+A *pending commit* is the leader's in-memory entry for a commit in progress. A reader waits for the pending commits on
+its keys that may commit at or before its timestamp (rule R2). One check is enough, because a commit that becomes
+pending after the call arrives gets a later timestamp. If a commit is decided but its writes are still stored as
+provisional values (*intents*), the reader overlays them on the rows from the engine.
+
+Small reads are answered synchronously. Large ones, and those that must wait, run in a task that yields.
 """
 
 from __future__ import annotations
@@ -228,7 +233,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
                 low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse, most)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
-                # Otherwise a query with LIMIT would receive all the intents.
+                # Shrink the span to `count` intents. Otherwise a query with LIMIT would receive all of them.
                 if 0 < count < len(overlay) and not call.remote_filter:
                     low, high = (overlay[-count][0], high) if call.reverse else (low, overlay[-count - 1][0])
             rows, reached = page.read(low, high)
@@ -466,7 +471,10 @@ async def pairs_in(leader: Leader, call: PairsIn) -> Pairs:
 
 
 async def close(leader: Leader, call: Close) -> ClosedAt:
-    """Ensure that new commits get later timestamps. With `wait`, also wait for commits that may be at or below it."""
+    """Close a timestamp: ensure that new commits get later ones.
+
+    With `wait`, also wait for the pending commits that may commit at or below that timestamp.
+    """
     leader.check()
     leader.oracle.hear(call.timestamp)
     if call.wait:

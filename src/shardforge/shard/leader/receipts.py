@@ -4,9 +4,12 @@ A *lone change* is a single-row transaction that the leader executes in one call
 so that a sender whose response was lost can ask again, even in a later *tenure* (period of leadership).
 
 Each log entry of lone changes stores one *receipt* with their answers, and a new tenure loads all receipts. A sender
-confirms an answer in its next call, or when the leader asks. The leader then keeps only the sender's newest confirmed
-id, and declines any older call that it does not know. Such a call is either a late duplicate, or was overtaken and
-falls back to the general path. A receipt is *spent* once all its answers are confirmed.
+confirms an answer in its next call, or when the leader asks. A receipt is *spent* once all its answers are confirmed,
+and its key is then reused or deleted.
+
+To avoid executing a late duplicate of a confirmed call, the leader remembers each sender's newest confirmed transaction
+id, and declines any older call for which it has no answer. If that call was merely overtaken by a later one, its sender
+runs the statement as a normal transaction.
 
 PURE.
 """

@@ -1,8 +1,10 @@
 """Starts a tenure with a *lock reclaim*: the new leader asks every process for its locks (rule R6).
 
-A *tenure* is a period in which one replica leads with one in-memory lock table. `begin_tenure` first rebuilds the
-pending commits from the shard's intents, and allocates the timestamp that identifies the tenure. It then collects the
-locks of every live process, and finally opens the shard to transactions.
+Row locks are not replicated. They exist only in the leader's memory and in the processes that hold them, so a new
+leader has to collect them. A *tenure* is a period in which one replica leads with one such lock table.
+
+`begin_tenure` first rebuilds the pending commits from the shard's intents, and allocates the timestamp that identifies
+the tenure. It then collects the locks of every live process, and finally opens the shard to transactions.
 
 A process that does not respond in time loses its locks in this shard. This is recorded in the shard's replicated state
 (its *ledger*), because otherwise the next leader would restore the lost locks. Processes that respond are not recorded.
@@ -109,12 +111,12 @@ async def _take_office(leader: Leader, client: ShardClient, authority: Authority
     replica = leader.replica
     if _is_new(leader):
         leader.defer(Age(0, clean=True), lambda _: None)  # if this is lost, a sweep finds that the shard is clean
-    # Barrier: everything that an earlier tenure of this replica proposed is applied before this entry.
+    # An empty command as a barrier: everything that this replica proposed in earlier tenures is applied before it.
     if await leader.ordered(Miss(Timestamp(0), (), ())) is not Outcome.APPLIED:
         raise MovedError
     if replica.id == META_SHARD:
         authority.begin(replica)
-    # Callers keep waiting only during the first attempt, and not for a leader that fails repeatedly.
+    # Suspend the callers' timeouts only during the first attempt, so they give up on a leader that keeps failing.
     with nullcontext() if attempt else _awaited(client, leader.location):
         await preemptible(recover_pending(leader, leader.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
@@ -161,7 +163,8 @@ async def _claims_of(calls: Calls, location: Location, incarnation: int, node: N
 
 async def _accept(leader: Leader, claim: ReclaimedLock) -> None:
     if not leader.stands(claim.txn, claim.lock_epoch):
-        # A merged shard inherits the missed reclaims of both halves, so a miss in one can cost a lock in the other.
+        # A merged shard inherits the missed reclaims of both halves, so a miss in one half can cost a lock in the
+        # other.
         leader.counters.locks_lost += bool(leader.descriptor.absorbed)
         return
     if claim.txn in leader.ended:

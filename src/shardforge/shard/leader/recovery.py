@@ -61,7 +61,7 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
 
 
 def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
-    """Quarantine the shard. A lost intent fails no read, although its transaction may have committed elsewhere."""
+    """Quarantine the shard, because a lost intent raises no read error, yet may belong to a committed transaction."""
     replica, kept = shard.replica, shard.replica.files.kept
     log.error("shard %d: intents may be lost: %s", replica.id, damage)
     if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):

@@ -1,8 +1,12 @@
-"""Resolves a decided transaction's intents in one shard, in small steps: they become versions or are removed.
+"""Resolves a decided transaction's intents (provisional writes) in one shard, in small steps.
 
-Resolution runs in the background, so other commands wait for at most one step, however large the transaction was. A key
-can have only one intent, so a later write to the same key must follow that key's resolution in the log. `first`
-proposes such keys immediately. Large transactions instead wait for the whole resolution (`bulk_loads.way_cleared`).
+The intents become row versions if the transaction committed, and are removed if it aborted. Each step is one replicated
+command. Resolution runs in the background, so other commands wait for at most one step, however large the transaction
+was.
+
+A key can have only one intent, so a later write to the same key must follow that key's resolution in the log. For a
+small writer, `Resolution.first` proposes the resolution of just those keys immediately. Large transactions instead wait
+for the whole resolution (`bulk_loads.way_cleared`).
 """
 
 from __future__ import annotations

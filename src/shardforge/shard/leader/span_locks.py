@@ -1,8 +1,10 @@
 """Implements span locks, which replace the row locks of very large transactions (`txn.escalation`).
 
 A span lock excludes other transactions but grants its owner nothing, because others may have locked rows in the span
-earlier. So the owner still locks each row that it needs. A request that conflicts with a span lock waits for the owner
-to end, on a synthetic key in the lock table. Timeouts and deadlock detection treat this like any other row wait.
+earlier. So the owner still locks each row that it needs, and can release that row lock once a span lock covers it.
+
+A request that conflicts with a span lock waits for the owner to end, on a synthetic key in the lock table. Timeouts and
+deadlock detection treat this like any other row wait.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ def hold_spans(leader: Leader, holder: Holder, locks: Sequence[SpanLock]) -> Non
     leader.locks.impose(key, holder.txn, LockStrength.UPDATE)
     holder.locks[key] = 0
     for wait in list(leader.waits.numbered.values()):
-        if wait.table is leader.locks:  # otherwise the waiter would get a row when its row lock is released
+        if wait.table is leader.locks:  # or it would get the row once the row lock is released
             wait.fail(SpansChangedError())
 
 
@@ -76,7 +78,11 @@ def spans_in_way(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength)
 
 
 def _holds(leader: Leader, txn: TxnId, lock: SpanLock, key: bytes) -> bool:
-    """Whether a span lock applies to a key within its bounds. Returns True if that cannot be determined."""
+    """Whether a span lock applies to a key within its bounds. Returns True if that cannot be determined.
+
+    An `only_written` lock applies to the keys that its owner has written. Any other applies to the keys that have a
+    row.
+    """
     if not lock.only_written:
         newest = leader.try_newest(key, counted=False)
         return newest is None or newest[1] is not None

@@ -1,7 +1,12 @@
-"""Resolves intents whose keys are too many to keep in memory. Each step scans the engine for the next ones.
+"""Resolves a decided transaction's intents when their keys are too many to keep in memory.
+
+To *resolve* an intent (a provisional write) is to turn it into a row version, or to remove it after an abort. Unlike
+`resolution`, this module knows only spans that cover the intents. Each step scans the engine for the next intents in
+those spans, and proposes a command for their keys.
 
 A step's keys are added to the pending commit until their entry is applied, as for a small commit. So no reader depends
-on exactly when an intent is removed from the engine. Listeners are notified of each key in the step that resolves it.
+on exactly when an intent is removed from the engine. Commit listeners are notified of each key in the step that
+resolves it.
 """
 
 from __future__ import annotations

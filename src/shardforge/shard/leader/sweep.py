@@ -1,5 +1,8 @@
 """Scans a shard's dirty (recently written) spans for row versions that no reader needs, and removes them.
 
+The garbage collector (`garbage`) runs such a *sweep* for the versions that are missing from its in-memory queue, for
+example after a leader change.
+
 Until deleted keys are compacted away, a RocksDB iterator skips a whole run of them in one uninterruptible call. So when
 a sweep removes many keys, it keeps one in STONES until compaction, as a *stepping stone* at which a scan can yield
 (docs/internals/storage-and-repair.md).

@@ -1,6 +1,9 @@
 """Validates a commit after its timestamp is allocated: its locks must be held and its reads unchanged (rule R3).
 
-Validating many rows yields to other tasks. That is safe, because any commit that prewrites in the meantime gets a later
+Only serializable transactions send a read set. It counts as changed if another transaction wrote to one of its keys or
+spans after the snapshot, or has a pending commit there that may get an earlier timestamp than this commit.
+
+Validating many rows yields to other tasks. That is safe, because any commit that starts in the meantime gets a later
 timestamp.
 """
 
@@ -26,7 +29,7 @@ CHECKS_A_TURN: Final = limits.declare(__name__, "CHECKS_A_TURN", 256, small=2)
 
 
 def check(leader: Leader, call: Check) -> Handled[Done]:
-    """Raise 40001 if rule R3 is violated. A pending commit that may come first is a conflict, and is not awaited."""
+    """Raise 40001 if validation fails. A pending commit that may come first fails it too, without a wait."""
     if call.timestamp != INFINITY and call.txn in leader.holders:
         leader.holders[call.txn].committing = True
     if call.reads is not None and not try_check_reads(leader, call.txn, call.reads, call.timestamp):

@@ -63,13 +63,13 @@ class Watch:
     def __init__(self, leader: Leader, number: int, call: Pull) -> None:
         self.number = number
         self.owner = call.node, call.watcher
-        self.floor = leader.oracle.last  # a leader's oracle sees each timestamp before the listeners do
+        self.floor = leader.oracle.last  # the oracle sees each commit's timestamp before the listeners do
         self.hints: list[Hint] = []
         self.first = 0
         """The position of `hints[0]`: the number of hints that the watcher has already received."""
         self.ended = False
         self.has_news = False
-        """Whether the watcher still needs to be woken."""
+        """Whether there are new hints for which the watcher has not been woken yet."""
         self.changed = Signal()
         self._armed = True
         self._leader = leader

@@ -1,8 +1,9 @@
 """Implements the controller's side of timestamp allocation and membership, on the meta shard's leader.
 
-The controller responds only while it holds the meta shard's lease. It allocates timestamps only up to a durable upper
-bound (the *window*), and extends that bound well in advance. Allocation starts only after `timekeeper` has set the
-cluster time, and the *timeline*, which maps timestamps to wall time, has a durable segment for that time.
+The controller responds only while it holds the meta shard's lease. It allocates timestamps in memory, up to a durable
+upper bound (the *window*) that it extends well in advance. The next controller starts above that bound, so no timestamp
+is reused. Allocation starts only after `timekeeper` has set the cluster time, and the *timeline*, which maps timestamps
+to wall time, has a durable segment for that time.
 
 The *roster* lists the live processes. A process joins it under a new *incarnation* number, and then renews a lease. A
 process that has not renewed its lease for `DEAD_SECONDS` is removed from the roster.
@@ -42,9 +43,9 @@ LEASE_SECONDS: Final = 3.0
 DEAD_SECONDS: Final = 4.0
 TICK_SECONDS: Final = 0.5
 CUT_OFF_SHARE: Final = 0.25
-"""The time without a renewal counts only at this rate for a node that a broken link has cut off.
+"""For a node that a broken link has cut off, the time without a renewal is multiplied by this factor.
 
-In that case the controller itself may be the node to exclude.
+Such a node gets more time because the controller itself may turn out to be the node to exclude.
 """
 
 log = logging.getLogger("shardforge.cluster")
@@ -305,7 +306,7 @@ class Authority:
         before = state.meta.machine.ledger.roster
         members = {incarnation: node for incarnation, node in before.members.items() if incarnation not in gone} | new
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        # Using the timestamp keeps the version increasing even if a salvage has lost the roster.
+        # Deriving the version from the last timestamp keeps it increasing even if a salvage has lost the roster.
         version = max(before.version + 1, state.timestamps.last)
         roster = Roster(version, members, max(new, default=before.last_incarnation))
         state.enrolling = True

@@ -166,7 +166,7 @@ class Oracle:
     def allocate(self, count: int, reply: Reply[Sequence[Timestamp]]) -> None:
         """Allocate `count` increasing timestamps and pass them to `reply`.
 
-        `roster` is then at least as new as they are.
+        When `reply` is called, `roster` is at least as new as those timestamps.
         """
         found = self._authority.try_several(count)
         if found is not None:

@@ -1,9 +1,13 @@
-"""Defines the rules by which the controller decides which clocks are right, and so the cluster's time. PURE.
+"""Defines the rules by which the controller decides which clocks are right, and so the cluster's time.
+
+`timekeeper` reads the nodes' clocks and applies these rules. The nodes whose clocks vote on the time are the *jurors*.
+A clock that agrees with a majority of them becomes the reference, and a clock that is far from the reference is wrong.
 
 A clock is described by its *base*: its time minus the controller's monotonic clock, in microseconds. A base is constant
 until the clock jumps. Another node's clock is read at some point between a request and its response, so a reading is a
-range. A stall widens the range, but the range always contains the true value. The nodes whose clocks vote on the time
-are the *jurors*.
+range. A stall widens the range, but the range always contains the true value.
+
+PURE.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Provides the time from which the controller derives timestamps, and detects clock jumps before they are used."""
+"""Provides the time from which the controller derives timestamps, and detects clock jumps before they are used.
+
+After comparing the nodes' clocks, `timekeeper` sets the time as an offset from the monotonic clock (a *base*). Each
+reading checks the wall clock against that base. If the wall clock has jumped, no time is returned until the clocks have
+been compared again. A controller whose own clock is wrong uses only the base and the monotonic clock.
+"""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class CorrectedClock:
     def wall_us(self) -> int:
         """Microseconds since 1970-01-01 UTC."""
         wall_us = self._wall_us()
-        if 0 < wall_us - self._right_us < UNCHECKED_US:  # reading a second clock would add 3 % to a read by key
+        if 0 < wall_us - self._right_us < UNCHECKED_US:  # reading a second clock would slow a point read by 3 %
             return wall_us
         now_us = self.corrected(wall_us, self.monotonic_ns())
         self._right_us = wall_us if now_us == wall_us else 0

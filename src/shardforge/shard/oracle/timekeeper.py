@@ -218,7 +218,7 @@ class Timekeeper:
         is_right = agree(readings[here], right)
         base_us = readings[here].low_us if is_right else _borrowed_base(right, state.time.base_us)
         self._judge(heard, base_us, others)
-        # The next round would adopt any jump of the only clock, so let sessions see it immediately.
+        # With a single juror, the next round would adopt any jump of its clock, so let sessions see jumps at once.
         if len(jurors) == 1:
             self._corrected.follow_machine()
         heirs = [node for node in voters if node in readings and agree(readings[node], right)]
@@ -250,7 +250,10 @@ class Timekeeper:
         return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
 
     def _recorded_us(self, state: ControllerState) -> int:
-        """Return the base of a clock that now shows the last recorded time. The window is ahead of that time."""
+        """Return the base of a clock that now shows the last time that the cluster is known to have reached.
+
+        That time is derived from the window, the durable upper bound on timestamps, which runs ahead of it.
+        """
         recorded_us = state.timeline.time_of(state.timestamps.window) - SLOWNESS * WINDOW_US
         return recorded_us - self._clock.monotonic_ns() // 1000
 

@@ -8,8 +8,9 @@ A slow commit can reserve its timestamp in advance (`reserve`). That timestamp i
 either reaches it eventually, or skips to it when the commit is done (`reach`). Readers in the meantime read below it,
 so they do not have to wait.
 
-Timestamps follow the cluster's time along a segment of the `timeline`. Whenever they skip ahead or the time jumps, a
-new segment starts, and nothing is allocated until that segment is durable.
+Timestamps advance with the cluster's time. The `timeline` records the mapping between the two as a list of *segments*.
+Whenever timestamps skip ahead or the time jumps, a new segment starts, and nothing is allocated until that segment is
+durable.
 
 PURE: the time is an argument, and `authority` persists the windows and segments.
 """

@@ -100,7 +100,7 @@ def open_salvaged(
     wal = directory.shard(shard.id).wal
     had_log = has_segments(directory.files, wal)
     log = _whole_log(directory.files, wal) if had_log else None
-    # An empty log was created by an earlier attempt.
+    # An empty log also counts as gone, because an earlier attempt to open the shard created it.
     is_log_gone = not had_log or (log is not None and not log.last_index)
     engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, kept, log, is_log_gone)
     note(loss)

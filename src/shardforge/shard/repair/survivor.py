@@ -1,5 +1,8 @@
 """Inspects a surviving replica, and makes it the only voter after its group's majority is permanently lost.
 
+This works on the files of a stopped replica. `extent_of` shows which of several survivors is the most up to date, and
+`go_on_alone` rewrites that replica's membership.
+
 Every entry in its log is then treated as committed, whether or not a majority had it, because no other replica is left
 to contradict it. Unapplied membership changes would bring the lost members back, so they are replaced by no-ops.
 """

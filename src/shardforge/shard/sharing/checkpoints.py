@@ -1,6 +1,7 @@
 """Gives a bulk worker a checkpoint (hard links to the files) of a replica in any process on this machine.
 
-Fetching a table's versions from the leader instead costs ten times as much, and needs as much disk space as the table.
+The worker can then read a whole table directly from those files. Fetching the table's versions from the leader instead
+costs ten times as much, and needs as much disk space as the table.
 """
 
 from __future__ import annotations
@@ -92,7 +93,8 @@ class Checkpoints:
         shard, folder = self._client.router.shard_of(wanted.shard.span.start), Path(wanted.folder)
         if (shard.id, shard.descriptor.epoch) != (wanted.shard.id, wanted.shard.epoch):
             return False
-        # Use a sibling folder: if the job ended and removed its own, RocksDB's error would look like corruption.
+        # Build it outside the job's folder. If the job ended and removed that folder, RocksDB's error would look like
+        # corruption.
         beside = folder.parent.with_name(f"{folder.parent.name}.{folder.name}")
         try:
             if is_made := await self._own(shard, wanted.rows, wanted.timestamp, beside):

@@ -108,8 +108,8 @@ class Copies:
     def is_better_than_a_call(self, shard: Shard) -> bool:
         """Whether a query that needs only one call should read the shard's copy instead.
 
-        Reading a follower requires a snapshot and a read index first. That is worthwhile only if other statements share
-        both.
+        Reading a follower requires a snapshot and a read index first. That is worthwhile only if concurrent statements
+        share both requests.
         """
         self._streak = min(self._streak + 1, STREAK_MAX) if shard is self._last_read else max(self._streak - 1, 0)
         self._last_read, copy = shard, shard.copy

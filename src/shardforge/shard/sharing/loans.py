@@ -84,7 +84,8 @@ class _Writes(WriteWatcher):
 
     def writing(self, index: int, application: Application, size: int) -> None:
         board = self._loan.board
-        # Bulk versions may be older than the engine's, and an assembled value may be a stub, so neither is published.
+        # Publish only keys for bulk versions, which may be older than the engine's, and for values assembled from
+        # fragments, which may be stubs.
         is_small = size <= NOTED_BYTES_MAX and not application.is_bulk and not application.assembled
         commits = [(versions.timestamp, versions.writes) for versions in application.versions] if is_small else None
         if commits is None or application.purged or not board.try_post(WRITING, index, size, commits):
@@ -177,7 +178,7 @@ class Loans:
             loan.end()
         used = {one.number for one in self._loans.values() if not one.is_over}
         free = [number for number in range(len(self._page.boards)) if number not in used]
-        # A batch that a thread is already writing was not announced on the board.
+        # Refuse while a thread is writing a batch, because that batch was not announced on the board.
         if not free or replica.machine.writing_in_steps or not self._may_lend(replica):
             raise _refusal(replica.id)
         loan = self._loans[replica.id] = Loan(replica, leader, self._page.boards[free[0]], free[0])

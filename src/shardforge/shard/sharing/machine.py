@@ -1,4 +1,8 @@
-"""Gives a process access to the shared-memory pages of all processes on its machine."""
+"""Gives a process access to the shared-memory pages of all processes on its machine.
+
+Each process is a node of the cluster, and writes one *page* (`shard/copies/boards.py`). The other processes read that
+page to get snapshot timestamps and to follow the writer's replicas without sending messages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Batches concurrent callers into shared requests (*rounds*). Callers that miss a round wait for the next one."""
+"""Batches concurrent callers into shared requests (*rounds*), for snapshot timestamps and read indexes.
+
+All callers that arrive before a request is sent get its response. A caller that arrives later waits for the next round,
+because the response to an earlier request could miss a commit that was acknowledged in between.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,10 @@ from shardforge.shard.calls.replies import Later, Reply
 from shardforge.shard.transport.peers import Peers
 
 OVERLAP_SECONDS: Final = 0.005
-"""The delay before a round is sent while an earlier one is unanswered, so no caller waits two long round trips."""
+"""While an earlier round is unanswered, the next one is sent after this delay at most.
+
+Otherwise a caller could wait for two long round trips.
+"""
 UNDER_WAY_MAX: Final = 4
 
 
@@ -41,7 +48,7 @@ class Rounds[T]:
         return waiter
 
     def join_last(self) -> Later[T]:
-        """Return a future for the most recently sent request. The caller must know that this one is recent enough."""
+        """Return a future for the most recently sent request, which the caller must know to be recent enough."""
         if not self._under_way:
             return self.join()
         waiter: Later[T] = Later()

@@ -1,9 +1,13 @@
 """Gets snapshot timestamps: the controller's last timestamp, read at some point after the statement started.
 
-On the controller's machine, that timestamp is in shared memory. Elsewhere it takes a request. For the shards that the
-controller's process leads, the request also fetches the *read index*, which a local follower (a *copy*) must apply
-before it can serve that timestamp. While several processes of a machine need snapshots, the first process makes the
-requests for all of them.
+The *controller*, which is the meta shard's leader, allocates all timestamps. On its machine, the last timestamp is in
+shared memory. Elsewhere it takes a request.
+
+A local follower (a *copy*) can serve a timestamp only after applying the log up to a *read index* that the shard's
+leader reports. To save a second round trip, the request also fetches the read indexes of the shards that the
+controller's process leads.
+
+While several processes of a machine need snapshots, the machine's first process makes the requests for all of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Computes the GC horizon: the oldest versions that the cluster needs. Processes get it with lease renewals. PURE."""
+"""Computes the garbage collection horizon: the oldest row versions that the cluster still needs.
+
+Each process reports its oldest read timestamp when it renews its lease. The controller combines these with the
+protected timestamps of backups and replication slots, and returns the result in its response. Shard leaders then remove
+only the versions that no reader at or above the horizon can see.
+
+PURE.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
-"""Stores the timeline in the meta shard. Each segment is a record written by `Window`, like the oracle's bound.
+"""Stores the timeline, the mapping from timestamps to wall time (`timeline.py`), in the meta shard.
 
-So storing a segment needs no timestamp, and replicas of every release can apply it. PURE.
+Each segment of the timeline is one record. It is written by a `Window` command, which also stores the oracle's upper
+bound on timestamps: the key contains the segment's first timestamp, and the value is its time. Reusing that command
+means that storing a segment needs no timestamp, and that replicas of every release can apply it.
+
+PURE.
 """
 
 from __future__ import annotations

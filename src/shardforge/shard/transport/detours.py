@@ -1,7 +1,10 @@
 """Implements a `ports.Network` that relays frames and calls through other nodes when a direct link is broken.
 
-Replication and the controller's maintenance traffic use it, so a broken link loses no vote and no replica. The calls of
-sessions do not. The sender specifies the whole route, so messages cannot loop.
+For example, if node 1 cannot reach node 3 but both reach node 2, node 1 sends its messages for node 3 through node 2. A
+*frame* is a one-way batch of messages (`peers`).
+
+Replication and the controller's maintenance traffic are relayed, so a broken link loses no vote and no replica. The
+calls of sessions are not. The sender specifies the whole route, so messages cannot loop.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Batches all traffic to another process into *frames*: Raft messages of all shards, calls to leaders, and answers.
 
-A frame is held back while more content keeps arriving, but never waits for a timer. Frames may be lost, delayed or
-duplicated.
+Sending is postponed by one event loop iteration at a time for as long as more content keeps arriving, up to `WAIT_NS`.
+It never waits for a timer. Frames may be lost, delayed or duplicated.
 
-Calls and answers get only limited space in a frame, so that they do not delay heartbeats. They get none unless the
+Calls and answers get only limited space in a frame, so that they do not delay heartbeats. They get no space unless the
 direct link works in both directions. Whatever does not fit is sent separately with `Network.call`.
 """
 
