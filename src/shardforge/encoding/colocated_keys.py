@@ -1,4 +1,8 @@
-"""Encodes the keys of tables with a shard key, in compiled code. `keys` describes the format. PURE."""
+"""Encodes the keys of tables with a shard key, in compiled code. `keys` describes the format. PURE.
+
+Such a key starts with a prefix made of the shard key's hash, its value, and the table and index numbers. Rows of
+different tables with the same shard key are therefore adjacent (*colocated*). The other columns follow the prefix.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class ColocatedKeys:
         """The last single-integer shard key and its prefix, cached because a transaction usually uses only one."""
 
     def key(self, values: Sequence[Any], shard: Sequence[Any]) -> bytes:
-        """The key of one entry."""
+        """Return the key of one index entry, given its column values and the values of its shard key."""
         only = shard[0]
         is_integer = len(self._oids) == 1 and type(only) is int  # equal values of other types may differ in keys
         last, prefix = self._last

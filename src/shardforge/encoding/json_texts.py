@@ -1,4 +1,7 @@
-"""Formats text, hstore and tsvector values as JSON for rows, keys and types. Long values go in chunks. PURE."""
+"""Formats text, hstore and tsvector values as JSON, the form in which rows and keys store the latter two. PURE.
+
+Long values are formatted in chunks, so that the caller can yield to the event loop.
+"""
 
 from __future__ import annotations
 

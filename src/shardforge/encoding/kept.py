@@ -23,12 +23,13 @@ UNSENT_FIELD: Final = "X"
 LOGIN_MARK: Final = "error="
 """The prefix of a login error's message, followed by the whole error in hex. libpq exposes only the message."""
 COMMITTED_BEFORE: Final = "01S00"
-"""The SQLSTATE for a commit key (a transaction's idempotency key) that has already been committed.
+"""The SQLSTATE that reports that a transaction with the same commit key (idempotency key) has already committed.
 
 Its class is "warning", and the subclass is ShardForge's own.
 """
 NEVER_STORED: Final = "2DS00"
-"""The SQLSTATE at COMMIT of a repeat of a committed transaction, if the client may have seen the repeat's writes.
+"""The SQLSTATE at COMMIT of a retry whose earlier attempt has already committed under the same commit key.
 
-No driver or ORM retries this SQLSTATE.
+The retry's own writes are never stored, so this error is raised if the client may have seen them. No driver or ORM
+retries this SQLSTATE.
 """

@@ -1,4 +1,8 @@
-"""Computes a lower bound on a key's length from its first bytes and the columns of its index. PURE."""
+"""Computes a lower bound on a key's length from its first bytes and the columns of its index. PURE.
+
+It is used to validate shard boundaries (`node.controller.boundaries`). A boundary must not be a whole key followed by
+further bytes, because that would put the key in one shard and its versions in the next.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,11 @@ def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> 
 
 
 def _behind_terminator(start: bytes, at: int, zero: bytes) -> int:
-    """The offset after a string. It ends with two zero bytes, and an embedded zero is followed by a nonzero byte."""
+    """Return the offset just past an encoded string, or a lower bound on it if `start` ends inside the string.
+
+    A string ends with two zero bytes, and an embedded zero is followed by a nonzero byte. In a descending column the
+    bytes are complemented, so `zero` is 0xFF.
+    """
     while 0 <= (at := start.find(zero, at)) < len(start) - 1:
         at += 2
         if start[at - 1 : at] == zero:

@@ -263,7 +263,7 @@ def _polygon(polygon: Any) -> tuple[float, float, bytes]:
         digest.update(struct.pack(f"<{2 * len(part)}d", *chain.from_iterable(part)))
         for x, _ in part:
             left = min(left, x)
-            right = x if x != x else max(right, x)  # NaN is the largest, and stays: max(NaN, x) is NaN
+            right = x if x != x else max(right, x)  # NaN sorts highest, and max(NaN, x) keeps it
     return left, right, digest.digest()
 
 
@@ -516,12 +516,12 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
 
 def commit_key_prefix(bucket: int) -> bytes:
-    """Prefix of one bucket of the records of commit keys, which are the idempotency keys of transactions."""
+    """Prefix of one bucket of the stored commit keys. A commit key is a transaction's idempotency key."""
     return hash_prefix(bucket, NO_TABLE, 0)
 
 
 def journal_prefix(bucket: int, database: int) -> bytes:
-    """Prefix of one bucket of a database's journal."""
+    """Prefix of one bucket of a database's journal, which records the changes to its published tables."""
     return hash_prefix(bucket, NO_TABLE, database)
 
 

@@ -6,7 +6,10 @@ from typing import Final
 
 DOTTED_CITEXT: Final = 9978
 DOTTED_CITEXT_ARRAY: Final = 9979
-"""Pseudo-types for citext and its array in keys of releases up to 0.6.0, which keep U+0130. No value has them."""
+"""Pseudo-types that select the key encoding of citext and citext[] that releases up to 0.6.0 used.
+
+That encoding does not lower-case U+0130, the capital I with a dot. No value has these types.
+"""
 
 KIND_OF: Final[dict[int, str]] = {
     16: "bool",
@@ -231,7 +234,7 @@ def element_of(oid: int) -> int:
 
 
 def with_dotted_i(oid: int) -> int:
-    """The type that replaces `oid` in keys of releases up to 0.6.0."""
+    """Return the type whose key encoding matches what releases up to 0.6.0 wrote for `oid`. Only citext differs."""
     return DOTTED_CITEXT if oid == 14000 else DOTTED_CITEXT_ARRAY if ELEMENT_OF.get(oid) == 14000 else oid
 
 

@@ -45,9 +45,10 @@ class Budget:
         self.statements = 0
         """The bytes of all statements and cursors."""
         self.measured_room = sys.maxsize
-        """The free memory of the process, as measured by `metering` while it watches statements.
+        """The free memory of the process, as `metering` measures it while statements are near the limit.
 
-        It is needed because the accounted bytes do not include the size of values.
+        It is needed because `statements` counts the rows that operators hold, but not large values that expressions
+        build.
         """
         self.given_back = Signal()
 
@@ -72,9 +73,9 @@ class Budget:
 
     @property
     def room_before_spilling(self) -> int:
-        """The room for rows that could spill.
+        """The room for rows that could be spilled to disk instead.
 
-        Unlike `room`, it never exceeds the measured room, which the meter enforces.
+        Unlike `room`, it never exceeds `measured_room`, so that a statement spills before `metering` would abort it.
         """
         return min(self.room, self.measured_room)
 
@@ -88,7 +89,9 @@ class Budget:
 
     @property
     def room_for_columns(self) -> int:
-        """The limit minus the `LASTING` consumers and the statements' guaranteed eighth."""
+        """The most that the columnar copy may use: the limit minus the `LASTING` consumers and the
+        statements' eighth.
+        """
         return self.room_for_messages - self.limit // LEAST_PART
 
     @property

@@ -28,10 +28,10 @@ SHORT: Final = 8 * CHUNK
 SAMPLED: Final = 64
 """The sampling interval at which `sorted_keys` picks candidates for its partition bounds."""
 RUNS_AGED: Final = 100_000 // SHORT
-"""The number of sorted runs between explicit garbage collections.
+"""The number of sorted runs between explicit collections of Python's young generations.
 
-Runs are few objects with many items, so the collector would otherwise scan them all at once, which takes 70 ms for a
-million keys.
+The runs are too few objects to trigger a collection themselves. The collector would otherwise scan all their items at
+once later, which takes 70 ms for a million keys.
 """
 
 

@@ -1,4 +1,4 @@
-"""Logs and counts unexpected exceptions in fast paths.
+"""Logs and counts unexpected exceptions in fast paths, the optimized code for common statements.
 
 A fast path that fails falls back to the general path, so the client still gets the right result. Without this module a
 bug in a fast path would show only as slowness. Tests fail when the count rises.

@@ -31,7 +31,10 @@ from shardforge.telemetry.jobs import JobStatus
 FAILING_SECONDS: Final = 60.0
 """A job is reported as failing once all its rounds have failed for this long. An election or a restart takes less."""
 RECOVERY_SECONDS: Final = 20.0
-"""A healthy round may run for days, so a job also counts as recovered once its next failure is overdue by this much."""
+"""A job also counts as recovered once its next failure is overdue by this many seconds.
+
+Waiting for a success is not enough, because a healthy round may run for days.
+"""
 FORGET_SECONDS: Final = 600.0
 """A failure that occurs this long after the previous one starts a new streak."""
 LOG_SECONDS: Final = 60.0
@@ -93,7 +96,7 @@ class _Streak(NamedTuple):
     last: float
     pause: float
     lasted: float
-    """The duration of the last failed round. The next round is allowed twice as long to fail."""
+    """How long the last failed round ran. The next failure is overdue once the next round has run twice as long."""
     is_urgent: bool = False
 
     def is_failing(self, now: float) -> bool:

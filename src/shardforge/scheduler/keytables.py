@@ -1,8 +1,9 @@
 """Provides a key-value table that never blocks the event loop for long and never yields. PURE.
 
-It is used for tables that sessions share or that a transaction fills. A small table is a single dictionary. Once that
-is full, further keys overflow into a partitioned `hashtables.PartitionedDict`. Unlike `hashtables.roomy`, it never
-moves keys and never yields, so a caller can rely on what it has just read.
+It is used for tables that sessions share or that a transaction fills. CPython resizes a large dictionary in one long
+call. So the table starts as a single dictionary, and once that is full, further keys overflow into the many small
+dictionaries of a `hashtables.PartitionedDict`. Unlike `hashtables.roomy`, it never moves keys and never yields, so no
+other task can change it between a caller's read and write.
 """
 
 from __future__ import annotations

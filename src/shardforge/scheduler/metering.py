@@ -1,8 +1,9 @@
 """Measures the memory that statements use, and aborts one with 53200 before the process exceeds its limit.
 
-Memory accounts track the rows of operators. Values cannot be tracked that way, because too much different code creates
-them: aggregates, functions and variables. However, only one statement runs at a time, so any growth of the process
-during a statement's *step* (from one wait or yield to the next) can be attributed to that statement.
+Operators report the memory of their rows to the budget (`budget`). Large values cannot be tracked that way, because too
+much different code creates them: aggregates, functions and variables. However, only one statement runs at a time, so
+any growth of the process during a statement's *step* (from one wait or yield to the next) can be attributed to that
+statement.
 
 Once the process is above half its limit, the meter *watches* a statement: it reads the resident size before and after
 every step. If a statement has grown and there is no room for it to grow as much again, it waits for memory to be freed.
@@ -79,7 +80,10 @@ class Meter:
         self._least = sys.maxsize
         """The lowest resident size since the meter began to watch statements."""
         self._settled = 0
-        """The resident size when nothing was left to free (for example, the catalog). 0 if that is within the limit."""
+        """The resident size that remained after waiting, if that is still above the limit, and otherwise 0.
+
+        A very large catalog can cause this, for example.
+        """
 
     def room(self) -> int:
         """Measure the bytes that watched statements can still allocate, and report them to the budget."""
@@ -93,8 +97,8 @@ class Meter:
     def settle(self) -> None:
         """Record that waiting will free no more memory.
 
-        If the process is still above its limit, this size becomes the baseline, above which statements get their
-        minimum share.
+        If the process is still above its limit, its size becomes the baseline. Statements may then allocate their
+        guaranteed eighth of the limit on top of that baseline.
         """
         self._settled = self._least if self._least > self.budget.limit else 0
 
@@ -181,7 +185,10 @@ class _Metered[T]:
             self.admitted, self.wanted = self.size, 0
 
     def lacks(self, size: int) -> bool:
-        """Whether allocating `size` bytes must wait. It always takes a measurement, so that operators spill in time."""
+        """Whether allocating `size` bytes must wait.
+
+        This also refreshes the measured room, so operators spill in time.
+        """
         return self._meter.room() < size and self.size + size > SMALL_BYTES and not self.is_spared
 
     async def _gets_room(self) -> bool:

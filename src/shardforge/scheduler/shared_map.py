@@ -1,4 +1,4 @@
-"""Implements a copy-on-write map with cheap copies and fast diffs between copies. PURE.
+"""Implements a copy-on-write map with cheap copies and fast diffs between copies, for catalog snapshots. PURE.
 
 The entries are stored in a grid of small dictionaries. A copy shares the grid, and an edit copies only the affected
 dictionary and its row. Two copies can therefore differ only in rows and dictionaries that are not the same object.

@@ -5,8 +5,8 @@ When it reaches a yield point after its slice has ended, it switches back to the
 work. It is resumed after other tasks have run. It is never suspended anywhere else, unless the server's preemption
 timer (the "alarm", `adapters/alarm.py`) injects a yield point.
 
-Fast paths use `run_or_decline` instead. They never yield, and are *declined* (aborted with `DeclinedError`) if they
-would have to.
+Fast paths, the optimized code for short statements, use `run_or_decline` instead. They never yield. If they would have
+to, they are *declined* (aborted with `DeclinedError`), and the caller falls back to the general path.
 
 A server measures slices by the real clock. Other programs and the simulator count clock reads instead
 (`counted_clock`), so that the same work always switches at the same points.
@@ -32,7 +32,10 @@ from shardforge.scheduler.stacks import Stack
 SLICE_SECONDS: Final = 0.002
 """The length of a time slice. After each slice, other tasks get up to the same amount of time."""
 LOOP_TURNS: Final = 12
-"""The maximum number of event loop iterations for other tasks after a slice. A commit needs a chain of short ones."""
+"""The maximum number of event loop iterations that other tasks get after a slice.
+
+One would not be enough, because a single commit takes a chain of several short iterations.
+"""
 YOUNG_SLICES: Final = 8
 """The number of slices between a server's explicit collections of the young generations.
 
@@ -47,7 +50,10 @@ _STOPPED: Final = object()
 
 
 class DeclinedError(Exception):
-    """Aborts work under `run_or_decline` that takes too long or must wait. Such work has no effects until it ends."""
+    """Aborts work under `run_or_decline` that takes too long or must wait.
+
+    This is safe because such work has no side effects until it ends.
+    """
 
 
 def counted_clock(seed: int, looks: int) -> Callable[[], float]:
@@ -213,7 +219,7 @@ class Scheduler:
         self._slices += 1
         if self._collects and self._slices % YOUNG_SLICES == 0:
             gc.collect(1)
-        self._rests, self._rests_until = LOOP_TURNS - 2, self.now() + SLICE_SECONDS  # waking the work takes two
+        self._rests, self._rests_until = LOOP_TURNS - 2, self.now() + SLICE_SECONDS  # waking the work takes two turns
         if not self._queue:
             loop.call_soon(self._give_slice)
         self._queue.append(begins)
@@ -263,7 +269,8 @@ class Scheduler:
     def yield_point(self) -> None:
         """Yield if the slice is over.
 
-        Work that cannot be suspended is declined if possible, and otherwise continues.
+        If the running work cannot be suspended, it is aborted when it runs under `run_or_decline`, and otherwise
+        continues.
         """
         if self.now() > self.ends:
             if self.is_on_stack():

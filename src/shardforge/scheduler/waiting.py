@@ -44,7 +44,10 @@ async def shielded[T](future: asyncio.Future[T]) -> T:
 
 
 async def finished(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
-    """Wait for tasks to end, discarding their errors. A cancellation is propagated to them and still waits for them."""
+    """Wait for tasks to end, discarding their errors.
+
+    If the caller is cancelled, the tasks are cancelled too, and this still waits for them.
+    """
     await asyncio.gather(*[task for task in tasks if task is not None], return_exceptions=True)
 
 

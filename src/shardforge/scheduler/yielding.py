@@ -35,7 +35,7 @@ _only: Scheduler | None = None
 def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
     """Set this thread's scheduler, or None for the default.
 
-    Pass `everywhere` if the process has no other event loop.
+    With `everywhere`, all threads use this scheduler. Pass it only if the process has no other event loop.
     """
     global _only  # saves a server's yield points the thread-local lookup
     _only = scheduler if everywhere else None
@@ -165,7 +165,10 @@ def free_tree_later(tree: Any) -> None:
 
 
 class LaterFree:
-    """Frees a tree incrementally when it is itself freed. The tree's owner stores one in a separate field."""
+    """Frees a tree of objects incrementally once the tree's owner is freed.
+
+    The owner stores a `LaterFree` in an extra field. Its finalizer then hands the tree to the scheduler.
+    """
 
     def __init__(self, tree: Any) -> None:
         self._tree = tree

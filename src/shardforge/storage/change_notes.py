@@ -97,7 +97,7 @@ class ChangeNotes:
         self._size = 0
         self._notes_newest = 0
         self._bound = 0
-        """An upper bound on the unknown floor, or 0. It is used until a batch has stored it in the head."""
+        """An upper bound on the unknown floor, as supplied by `bound`, or 0. The next batch stores it in the head."""
         self._coming = b""
         self._coming_newest = 0
         self._coming_head: _Head | None = None
@@ -214,7 +214,7 @@ def _next_slot(pages: list[int], engine_bytes: int) -> int:
 
 
 def _with_page(head: _Head, at: int, newest: int) -> _Head:
-    """Return the head after adding a page."""
+    """Return the head after writing a page to slot `at`. Overwriting a page raises the floor to its timestamp."""
     floor, count, pages = head
     return max([floor, *pages[at : at + 1]]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
 

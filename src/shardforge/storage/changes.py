@@ -102,7 +102,7 @@ class ChangeReader:
     def columns(self, checkpoint: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
         """Like `pairs`, but read a checkpoint's versions as columns.
 
-        Only the changed versions are guaranteed correct.
+        Older versions may be returned too. Only those written after the reader's timestamp are guaranteed correct.
         """
         # Imported here because it loads pyarrow, which only worker processes should do.
         from shardforge.storage.sst.long_scans import in_columns, pairs_between

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 type Check = Callable[[int], tuple[int, bool]]
-"""Reads the next part of the data. On corruption it raises DamageError, which the check's creator also records."""
+"""Reads the next part of the data. On corruption it raises DamageError, and the engine or log records the error."""
 
 
 def reading(path: Path) -> Check:

@@ -1,8 +1,8 @@
-"""Computes a digest of an engine's pairs that is independent of their layout in files and blocks.
+"""Computes a digest of an engine's key-value pairs, so that replicas can be compared.
 
-Four streams are hashed separately: the keys, the values, and the lengths of each. A columnar block can therefore be
-hashed without a step per pair. The hash is 128-bit XXH3, which detects accidental differences but is not
-cryptographically secure.
+The digest does not depend on how the pairs are laid out in files and blocks. Four streams are hashed separately: the
+keys, the values, and the lengths of each. A columnar block can therefore be hashed without a loop over its pairs. The
+hash is 128-bit XXH3, which detects accidental differences but is not cryptographically secure.
 """
 
 from __future__ import annotations

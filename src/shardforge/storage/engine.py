@@ -99,7 +99,7 @@ class Outline:
 
 
 class Sparse:
-    """A `Reader` over an engine for intents and records, most of which are soon deleted. Large values are stubs."""
+    """A `Reader` for intents and commit records, whose spans are mostly tombstones. Large values are stubs."""
 
     __slots__ = ("first", "get", "scan")
 
@@ -144,7 +144,7 @@ class Walk(Protocol):
         ...
 
     def gave_up(self) -> bool:
-        """Whether the iterator has no pair because it hit too many tombstones, not the end. Raises StorageError."""
+        """Whether the iterator stopped because of too many tombstones, and not at the end. Raises StorageError."""
         ...
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
@@ -260,8 +260,9 @@ class Engine(Readable, Protocol):
         ...
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
-        """Return the stub that a batch can write for the value stored by `write_ahead`, or None if pieces are
-        missing.
+        """Return the stub for the value that `write_ahead` stored, to be written by a batch.
+
+        Returns None if pieces are missing.
         """
         ...
 

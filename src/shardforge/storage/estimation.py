@@ -36,15 +36,15 @@ _GUESS_MAX: Final = 1 << 16
 _VERSIONS_MAX: Final = 50_000
 """Maximum number of versions to count in one span for stretches that contain a single row."""
 _RARE: Final = 4
-"""Rows with many versions are treated as outliers with weight 1, unless the sample has more than this many."""
+"""Rows with very many versions are outliers and count only once, unless the sample has more such rows than this."""
 _SUFFIX: Final = 8
 """The length of the suffix that follows the row's key in a version's key."""
 
 
 Owns = Callable[[bytes], bool] | None
-"""A predicate that selects the keys to count when tables are interleaved. None counts all keys."""
+"""A predicate that selects one table's keys in a span that several tables share. None counts all keys."""
 Part = tuple[Engine, bytes, bytes, Owns]
-"""A span of keys in an engine."""
+"""An engine, the start and end of a span in it, and the filter for its keys."""
 
 
 class Amount(NamedTuple):

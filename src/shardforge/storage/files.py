@@ -48,7 +48,7 @@ class Status(NamedTuple):
 
 
 class Measure(NamedTuple):
-    """A disk's space in bytes, as the operating system reports it. The reserve counts as used."""
+    """A disk's space in bytes, as the operating system reports it. ShardForge's `reserve` file counts as used."""
 
     free: int
     total: int

@@ -1,11 +1,11 @@
-"""Caches *gaps*, the spans in which scans found only deleted rows, so that later scans can skip them.
+"""Caches *gaps*, the key spans in which scans found only deleted rows, so that later scans can skip them.
 
 Deleted rows are retained for readers at older timestamps, and RocksDB must step over their keys until it compacts them.
-In a queue table, for example, the next job comes after all recently finished ones. A scan that has passed many deleted
-rows records the gap here.
+In a queue table, for example, every search for the next job first passes all recently finished jobs. A scan that has
+passed many deleted rows therefore records the gap here.
 
-Invariant: no reader at or after a gap's timestamp sees a row in it. A scan may record a gap only if it has seen all
-versions there so far, and every later row splits the gap. No two gaps overlap.
+Invariant: no reader at or after a gap's timestamp sees a row in it. A scan may record a gap only if it has seen every
+version written in that span so far, and a row written there later splits the gap. No two gaps overlap.
 
 PURE.
 """
@@ -102,7 +102,7 @@ class Gaps:
         self._gaps[first:behind] = gaps
         self._starts[first:behind] = [gap.start for gap in gaps]
         if len(self._gaps) >= GAPS_MAX:
-            for at in range(len(self._gaps) - 2, -1, -1):  # or a long scan would evict its own first gaps
+            for at in range(len(self._gaps) - 2, -1, -1):  # merge first, or a long scan evicts its own first gaps
                 self._join(at)
             by_use = sorted([(gap.used, place) for place, gap in enumerate(self._gaps)])
             self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[-GAPS_MAX // 2 :]])]

@@ -1,9 +1,11 @@
-"""Finds the garbage versions of individual keys in ascending order, using a single iterator. PURE.
+"""Finds the garbage versions of a sorted sequence of keys, with one iterator instead of a scan per key. PURE.
 
-A version is garbage if no reader at or after the *horizon* timestamp needs it. An ordinary iterator *gives up* after
-skipping many of the engine's own tombstones. The key is then read again with a *thorough* iterator, which does not.
+A version is garbage if no reader at or after the *horizon* timestamp needs it. An ordinary iterator *gives up* (stops
+early) after skipping many of the engine's own tombstones. The key is then read again with a *thorough* iterator, which
+never gives up.
 
-Invariant: a tombstone is never returned without all the versions that it hides.
+Invariant: a row's deletion is never returned without all the older versions that it hides. Removing it alone would
+resurrect the row.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
 """Caches where reverse scans have found rows with many versions, so that later scans can seek instead of stepping.
 
-A backward step enters a row at its oldest version. After garbage collection, thousands of engine tombstones can remain
-there until a compaction.
+Versions are stored newest first, so a backward step enters a row at its oldest version and must pass all the others.
+Even after garbage collection, thousands of engine tombstones can remain there until a compaction.
 
-Invariant: an entry is only a hint, which a scan verifies before using it. Writes therefore never need to invalidate
-one.
+Invariant: an entry is only a hint, which a scan verifies before using it, so writes never need to invalidate entries.
 
 PURE.
 """

@@ -1,7 +1,8 @@
-"""Persists the token of a request to join a cluster, until the data directory has its identity.
+"""Persists the token that identifies a node's request to join a cluster, so that a restart can repeat the request.
 
 A cluster assigns each node id once, and repeats the assignment only for the same token. Without this file, a node with
-a configured id could never join if a crash or a full disk lost its token just after it was admitted.
+a configured id could never join if a crash or a full disk lost its token just after it was admitted. The file is no
+longer needed once the node has written its identity files.
 """
 
 from __future__ import annotations

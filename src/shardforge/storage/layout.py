@@ -309,7 +309,7 @@ class DataDirectory:
         self.write_identity(ClusterIdentity(cluster_id, name, (node,)))
 
     def retire(self) -> Path:
-        """Move all but the logs into `former/`, leaving an uninitialized directory. Return the destination."""
+        """Move everything except `logs/` into `former/`, leaving an uninitialized directory. Return the destination."""
         kept = self.path / "former" / unpatched.uuid4().hex[:8]
         try:
             make_durable_folder(self.files, kept)
@@ -348,7 +348,7 @@ class DataDirectory:
         assert not self.files.exists(folder.path), "the shard is already here"
         draft, data = self.draft_shard(metadata)
         self.files.make_folder(data)
-        RaftLog.open(draft.wal, self.files).close()  # so a shard that lost its files cannot be mistaken for a new one
+        RaftLog.open(draft.wal, self.files).close()  # only a shard that lost its files then lacks a log
         self.place_shard(metadata.id)
         return folder
 
@@ -449,7 +449,7 @@ class DataDirectory:
         return path / DATA, metadata.installing
 
     def use_folder(self, path: Path, *, installing: bool = False) -> None:
-        """Make a durable directory its shard's engine directory. This is the commit point of the switch."""
+        """Switch a shard to the engine directory `path`, which must be durable. This is the switch's commit point."""
         shard_id = int(path.parent.name.removeprefix("shard_"))
         known = self.read_metadata(shard_id)
         self._write_metadata(self.shard(shard_id), replace(known, data=path.name, installing=installing))

@@ -1,4 +1,4 @@
-"""Rebuilds cluster.toml or node.toml when the file and its copy are corrupt. Each can mostly be derived from the other.
+"""Rebuilds cluster.toml from node.toml, or the reverse, when one of them and its backup copy are both corrupt.
 
 This is done only for a single-node cluster, which is detected from the shards' metadata.toml files. A node in a larger
 cluster should start with an empty directory instead: the other nodes have its data, and assign it a new id.

@@ -165,9 +165,9 @@ class MemoryEngine:
         self.is_showing = False
         """Whether mirrors can follow the writes. Only the simulator has mirrors of in-memory engines."""
         self.spoiled: frozenset[bytes] = frozenset()
-        """Keys that are unreadable, to simulate disk corruption."""
+        """The *spoiled* keys, whose reads fail in order to simulate disk corruption."""
         self.compacted_damage = False
-        """Simulates a compaction that has hit spoiled keys, after which RocksDB rejects all writes."""
+        """Simulates a compaction that has hit corrupt keys, after which RocksDB rejects all writes."""
 
     @property
     def closed(self) -> bool:
@@ -179,7 +179,7 @@ class MemoryEngine:
             raise EngineClosedError
 
     def check_readable(self, *keys: bytes) -> None:
-        """Raise DamageError if one of the keys is spoiled."""
+        """Raise DamageError if any of the keys is marked as corrupt."""
         if self.spoiled and not self.spoiled.isdisjoint(keys):
             self.damage = self.damage or DamageError("data is corrupt: a key of an in-memory engine is unreadable")
             raise self.damage
@@ -225,7 +225,7 @@ class MemoryEngine:
         return (key for key, _ in self.scan(start, end))
 
     def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
-        """Return all keys in the spans, or None if there are more than `count_max` or one is spoiled."""
+        """Return all keys in the spans, or None if there are more than `count_max` or any is unreadable."""
         self._check_open()
         with self.lock:
             every = chain.from_iterable(_between(self.pairs, start, end, reverse=False) for start, end in spans)
@@ -312,7 +312,10 @@ class MemoryEngine:
         return snapshot
 
     def walk(self, end: bytes, *, thorough: bool = False) -> MemoryWalk:
-        """Open an iterator over a snapshot of the current state. Every iterator of this engine is thorough."""
+        """Open an iterator over a snapshot of the current state.
+
+        `thorough` has no effect, as there are no tombstones.
+        """
         return MemoryWalk(self.snapshot())
 
     def forget(self, snapshot: MemorySnapshot) -> None:

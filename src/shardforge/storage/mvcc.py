@@ -4,7 +4,7 @@
     i <user key>                  an intent: the write of a prepared transaction
     c <anchor key> <txn id:8>     a commit or abort record
     t <user key>                  a deletion record: the timestamp of a collected tombstone, kept for backups
-    f <user key> <number:4>       a piece of a file of versions that is not linked yet; the key is the file's first
+    f <user key> <number:4>       a piece of an SST file that is not linked yet, under the file's first key
     p <term:8> <name> <number:4>  a fragment of a large value that is not written yet
     q <txn id:8>                  a parcel: all intents of a small transaction, stored as one pair
     r <timestamp:8>               a receipt: results of single-row autocommit changes; both halves of a split keep it
@@ -370,9 +370,10 @@ def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
 
 
 def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:
-    """Count the rows among these versions that are visible at `timestamp`. Also return the last key that was decided.
+    """Count the rows among these versions that are visible at `timestamp`, for one batch of a longer scan.
 
-    `engine_keys` must be in order, and `last` is the key that the previous call returned.
+    `engine_keys` must be in order. A key's versions can span two batches, so this also returns the last key whose
+    visible version was found. Pass it as `last` in the next call.
     """
     seen, count = _pack_u64(_TOP - (timestamp << 1 | 1)), 0
     for engine_key in engine_keys:
@@ -475,7 +476,7 @@ def all_pairs(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
 
 
 def remembered_deletion(engine_key: bytes, since: int) -> Write | None:
-    """Return the write of a deletion record for a collected pair, if that is a tombstone later than `since`."""
+    """If a garbage collected version is a tombstone later than `since`, return the write of its deletion record."""
     if engine_key[:1] != b"v" or engine_key[-1] & 1:
         return None
     timestamp = _TOP - _unpack_u64(engine_key[-8:])[0] >> 1
@@ -510,9 +511,9 @@ class Garbage(NamedTuple):
     keys: list[bytes]
     resume: bytes | None
     retained: int
-    """The horizon at which the retained versions that were superseded up to `until` will become garbage.
+    """The horizon that a later pass needs in order to collect the versions that this pass had to keep, or 0 if none.
 
-    It is 0 if there are no such versions.
+    Only versions that were superseded at or before `until` count.
     """
     looked: int
     """The number of pairs examined."""
@@ -530,9 +531,9 @@ def garbage(
 ) -> Garbage:
     """Find the versions that no reader at or after `horizon` can see, examining about `pairs_max` pairs at most.
 
-    Of each key's versions at or before the horizon, only the newest is retained, unless it is a tombstone. The caller
-    deletes the keys and continues from `resume`. The last key's versions are always examined completely. With
-    `run_preemptible`, this may yield.
+    All of a key's versions at or before the horizon are garbage, except the newest of them if it is not a tombstone.
+    The caller deletes the keys and continues from `resume`. The last key's versions are always examined completely.
+    With `run_preemptible`, this may yield.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []

@@ -18,7 +18,7 @@ STEPS_BEFORE_SEEK: Final = 4
 
 
 def newest_rows(engine: Engine, keys: Sequence[bytes], size: int) -> list[tuple[int, bytes]]:
-    """Return the timestamp and value of the newest version for a prefix of `keys`.
+    """Return the timestamp and value of each key's newest version. The result may cover only the first few `keys`.
 
     Stops after `size` bytes, and before a key without a row, a large value, or a long run of engine tombstones.
     """
@@ -33,7 +33,7 @@ def newest_times(engine: Engine, keys: Sequence[bytes]) -> list[int] | None:
 
 
 def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, size: int) -> list[int]:
-    """Return the rows' timestamps for a prefix of `keys`, and append their values to `values`."""
+    """Return the newest timestamps of as many leading `keys` as possible, and append their values to `values`."""
     end = mvcc.history_span(b"", max(keys) + b"\x00")[1]
     walk = engine.walk(end)
     key_here, value_here, step = walk.key, walk.value, walk.next

@@ -1,4 +1,4 @@
-"""Caches the newest version of hot keys in memory.
+"""Caches the newest version of hot keys in memory, so that a point read needs no seek in the engine.
 
 Each replica has a bounded cache next to its engine. The cache is notified of every version that the replica applies, so
 an entry is always the newest applied version of its key. A miss is read from the engine.
@@ -7,12 +7,13 @@ Two generations approximate LRU eviction. A hit in the old generation moves the 
 generations of all caches that share a `CacheMemory` fill half of it, they become the old generations. The evicted
 entries are freed incrementally, because freeing them all at once would block the event loop.
 
-Most written keys are index entries, which are not read individually. So a write is considered only if the cache already
-has a key of the same index (its *account*), and an index gets its first cached key through a read.
+Most written keys are index entries, which are not read individually and would only waste space. A written key is
+therefore cached only if the cache already has a key of the same table or index (the key's *account*). The first key of
+an account enters the cache through a read.
 
-Invariant: every entry for one of the shard's keys equals `mvcc.newest_entry`, unless that version was garbage
-collected. It is then a tombstone here and absent there, and both mean "no row". Each generation's set of accounts
-includes the accounts of all its keys.
+Invariant: every entry for one of the shard's keys equals `mvcc.newest_entry`. The exception is a tombstone that was
+garbage collected from the engine, where both answers still mean "no row". Each generation's set of accounts includes
+the accounts of all its keys.
 """
 
 from __future__ import annotations

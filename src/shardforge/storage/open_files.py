@@ -81,8 +81,8 @@ class FilePool:
     def take_for_shard(self, files: int) -> int:
         """Reserve descriptors for a shard that has `files` data files, and return the number reserved.
 
-        Each shard gets room to double. The first few also get room to grow large from empty, but such reservations
-        together leave half of the pool free.
+        Each shard gets enough to double its files. The first few shards to be opened also get enough to grow from empty
+        to full size, but these larger reservations never take more than half of the pool.
         """
         with self._lock:
             growth = min(GROWTH_FILES_MAX, (self.left - self._size // 2) // 4)

@@ -1,7 +1,7 @@
-"""Creates the files and directories that operators see. Only their owner can read them, and none overwrites another.
+"""Creates files and directories that only their owner can read, and never overwrites an existing file.
 
-Libraries such as RocksDB choose their own modes. Their files are kept in private directories, and the program sets
-`UMASK`. All calls block, and raise OSError.
+It is used for the files that operators see. Libraries such as RocksDB choose their own modes, so their files are kept
+in private directories, and the program sets `UMASK`. All calls block, and raise OSError.
 """
 
 from __future__ import annotations

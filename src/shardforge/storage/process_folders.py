@@ -1,6 +1,8 @@
-"""Manages the subdirectories `process_2`, `process_3` and so on, which belong to a machine's additional processes.
+"""Manages the data directories of a machine's additional processes.
 
-Each is a complete data directory (`layout.py`), and may hold the only replica of a shard.
+A machine can run several processes, each of which is a node. The first uses the top-level data directory, and the
+others use its subdirectories `process_2`, `process_3` and so on. Each of those is a complete data directory
+(`layout.py`), and may hold the only replica of a shard.
 
 Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter deletes none of the operator's
 files.
@@ -63,7 +65,7 @@ def is_foreign(folder: Path) -> bool:
 
 
 def require_whole(path: Path, files: Files = OS_FILES) -> None:
-    """Raise StorageError 55000 if a single node would see only a part of this data directory."""
+    """Raise StorageError 55000 if additional processes have shards here, which a single node would not see."""
     if names := [folder.name for folder in further_folders(path, files).values() if holds_replicas(folder, files)]:
         raise StorageError(
             f'data directory "{path}" is shared by several processes: there are shards in {", ".join(names)}',
@@ -73,7 +75,7 @@ def require_whole(path: Path, files: Files = OS_FILES) -> None:
 
 
 def retire(folder: Path) -> Path | None:
-    """Retire a removed node's directory. If it has replicas, rename it and return the new path. Raises OSError."""
+    """Delete a removed node's directory, or if it has replicas, rename it and return its new path. Raises OSError."""
     if not holds_replicas(folder):
         remove(folder)
         return None
@@ -88,7 +90,7 @@ def clear_after_leave(path: Path) -> Path | None:
     Returns the path at which its replicas or unknown files are preserved, if it has any. Raises StorageError.
     """
     with closing(DataDirectory.take(path)) as directory:
-        directory.found_no_more()  # otherwise a crash midway would leave a founder that recreates its shards
+        directory.found_no_more()  # otherwise a restart after a crash here would recreate the initial shards
         kept = directory.retire()
     unreadable: list[OSError] = []
     names = (name for _, folders, files in kept.walk(on_error=unreadable.append) for name in folders + files)

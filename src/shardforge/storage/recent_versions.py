@@ -1,7 +1,8 @@
 """Holds recently committed versions that a mirror's engine may not have yet, as an overlay for its readers. PURE.
 
-A *mirror* is a read-only instance of an engine that belongs to another process on this machine. Batches of commits are
-added here in log order, and dropped once the mirror's engine has them.
+A *mirror* is a read-only instance of an engine that belongs to another process on this machine, and it lags behind that
+engine. Batches of commits are added here in log order, and dropped once the mirror has caught up with them. A reader
+looks here first, and then in the mirror.
 
 Invariant: a key's versions are added in timestamp order, and each is at least as new as the engine's versions of that
 key. So a version here that is visible to a reader supersedes all the engine's versions of that key.

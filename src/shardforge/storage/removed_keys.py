@@ -1,4 +1,8 @@
-"""Finds the key ranges in which deletions are dense enough to justify the cost of a compaction. PURE."""
+"""Finds the key ranges in which deletions are dense enough to justify the cost of a compaction. PURE.
+
+It keeps a bounded sample of the keys deleted from an engine, and estimates from it how many fall into each data file. A
+file is worth compacting if few bytes must be rewritten for each deleted key.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ class RemovedKeys:
         spans: list[Bounds] = []
         for first, last, _, held in sorted(files):
             removed = self._weight * (bisect_right(keys, last) - bisect_left(keys, first))
-            # `held`, the file's own tombstone count, survives a restart.
+            # The sample is lost in a restart, but `held`, the file's own tombstone count, is not.
             if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):
                 continue
             if spans and first < spans[-1][1]:

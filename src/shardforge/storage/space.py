@@ -2,10 +2,12 @@
 
     free space:   ...... plenty ......  |  low: warn, clean up  |  full: only deletes  |  the reserve
 
-The thresholds grow with the amount of unwritten data, and leave room for a compaction. A database that fills its own
-disk can therefore still delete, flush and compact. If another program takes the last free space, half of the reserve
-(the file `reserve`) is released immediately. The other half is released in steps for essential writes, so that a
-program that takes all free space does not get it. The reserve is recreated once there is enough space.
+The thresholds grow with the amount of data that is not on disk yet, and leave room for a compaction. A database that
+fills its own disk can therefore still delete, flush and compact.
+
+The reserve is a preallocated file, `reserve`, for the case that another program takes the last free space. Half of it
+is then released immediately. The other half is released in small steps when an essential write needs space, because the
+other program would otherwise take that too. The reserve is recreated once there is enough space.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Provides temporary files for the data that statements and feeds cannot keep in memory.
+"""Provides temporary files for the data that statements and change feeds cannot keep in memory.
 
 A spill file is anonymous, so it disappears when it is closed, or when the process ends for any reason.
 """
@@ -32,7 +32,7 @@ class Piece(NamedTuple):
 
 
 class SpillCounts(Protocol):
-    """Counts one user's temporary files, and the total bytes written to them."""
+    """Counts one database's temporary files, and the total bytes written to them."""
 
     temp_files: int
     temp_bytes: int
@@ -45,7 +45,7 @@ class Spill(Protocol):
 
 
 class SpillSpace:
-    """The temporary disk space that a node's statements and feeds share.
+    """The temporary disk space that a node's statements and change feeds share.
 
     If `directory` is None, the system's temporary directory is used. `lacks_space` reports whether the disk is nearly
     full, in which case nothing more is written.

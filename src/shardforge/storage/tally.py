@@ -46,8 +46,9 @@ def count_pair(sizes: dict[bytes, int], key: bytes, size: int) -> None:
 class RecentWrites:
     """Tracks the sizes of an engine's recent writes, which are not in any file yet. One thread writes; any may read.
 
-    RocksDB flushes on its own schedule, but it reports how many entries its memtables hold. Those are the newest
-    writes, which gives an estimate. Only explicit flushes establish which accounts definitely have nothing in memory.
+    RocksDB flushes on its own schedule, but it reports how many entries its memtables hold. If it reports N, the newest
+    N writes are taken to be unflushed, which is only an estimate. An account is known for certain to have nothing in
+    memory only after an explicit flush.
     """
 
     def __init__(self) -> None:

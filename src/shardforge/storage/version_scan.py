@@ -1,12 +1,16 @@
 """Reads the visible rows of a span in batches, from an iterator (`Walk`) over the engine's versions (`mvcc`). PURE.
 
-The scan seeks past a row's versions that the reader does not need. It skips *gaps*, which are runs of deleted rows that
-earlier scans have recorded in the shard's `Gaps`, and records new ones. In reverse, it uses the shard's `HotRows` to
-reach rows with many versions. If tables are interleaved, it also seeks past the rows of other tables. Each read starts
-with a seek, so many scans can share one iterator.
+Transactions scan this way. Stepping over every version would be slow, so the scan seeks wherever that is cheaper:
 
-An iterator may *give up* after skipping many of the engine's own tombstones. The scan is then `stuck`, and its caller
-must continue with a *thorough* iterator, which never gives up.
+- It seeks past a row's versions that the reader does not need.
+- It skips *gaps*, the runs of deleted rows that earlier scans have recorded in the shard's `Gaps`, and records new
+  gaps.
+- In reverse, it seeks directly to rows that are known to have many versions (`HotRows`).
+- If several tables' rows are interleaved in the span, it seeks past the rows of the other tables.
+
+Each read starts with a seek, so many scans can share one iterator. An iterator may *give up* (stop early) after
+skipping many of the engine's own tombstones. The scan is then `stuck`, and its caller must continue with a *thorough*
+iterator, which never gives up.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
 """After this many consecutive useless pairs, a seek is faster than further steps."""
 SEEKS_MAX: Final = 15
-"""The most keys for which a scan seeks without trying steps first, after consecutive keys have each needed a seek."""
+"""When consecutive keys each need a seek, the scan stops trying steps first for up to this many further keys."""
 PASSED_MIN: Final = limits.declare(__name__, "PASSED_MIN", 32, small=2)
 """Minimum number of versions between two rows for the gap to be worth recording."""
 LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
@@ -100,7 +104,7 @@ class VersionScan:
                 self.end = max(min(self.end, bound), self.start)
             elif bound is not None:
                 self.start = min(max(self.start, bound), self.end)
-            # If each tenant has only a row or two, stepping is faster than a seek for each.
+            # If the tables alternate every row or two, stepping is faster than a seek for each run.
             is_long_run = bound is not None and bounds[len(bounds) // 2 - 1] == bound
             self._probe = PROBE_ROWS if is_long_run else min(2 * self._probe, LOOKED_MAX)
             if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
@@ -129,7 +133,7 @@ class VersionScan:
             gaps.note(start, end, self._timestamp)
 
     def _forwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
-        """Read forwards, at most up to the next gap. `passed` counts the versions since the last key outside a gap."""
+        """Read forwards, at most up to the next known gap. `passed` counts the deleted keys since the last live row."""
         start, end, seen = self.start, self.end, self._seen
         low, high = mvcc.history_span(start, end)
         walk.seek(low, high, False)
@@ -270,7 +274,8 @@ class VersionScan:
                         if passed >= PASSED_MIN:
                             self._note(walk, gaps, key + b"\x00", edge)
                         return
-                    value, passed = None, passed + STEPS  # it is part of the gap, and cost that many steps
+                    # The key is deleted, and lengthens the gap by the steps it took.
+                    value, passed = None, passed + STEPS
                 walk.seek(low, b"v" + key, True)
                 continue
             if here[-8:] < seen:
@@ -300,7 +305,10 @@ class VersionScan:
         return is_next
 
     def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
-        """In reverse, handle a key with one seek, or else set `stuck`. Return whether the key is part of a gap."""
+        """In a reverse scan, read one key with a forward seek, and append its row if it has a visible one.
+
+        Returns whether the key is deleted and so belongs to a gap. Sets `stuck` if the iterator gives up.
+        """
         prefix = b"v" + key
         walk.seek(prefix + self._seen, prefix + mvcc.AFTER_OLDEST, False)
         here: bytes | None = walk.key()

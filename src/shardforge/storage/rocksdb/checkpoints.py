@@ -1,4 +1,7 @@
-"""Opens an engine's checkpoint (`Engine.checkpoint`) in another process, to read the state that it captured."""
+"""Opens an engine's checkpoint (`Engine.checkpoint`) in another process, to read the state that it captured.
+
+Long scans read the checkpoint's SST files directly, so this lists the files, and opens RocksDB only if needed.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Verifies all files of a RocksDB instance by reading them through read-only instances with empty caches."""
+"""Verifies all files of a RocksDB instance, so that a background check finds corruption in data that is rarely read.
+
+The running instance could answer from its block cache without touching the disk. The files are therefore read through
+temporary read-only instances, whose caches are empty.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,10 @@ class FileChecks:
             raise self._failure(error) from error
 
     def is_lost(self, name: str, said: str) -> bool:
-        """Whether another instance's error concerns a live file, rather than one that was legitimately removed."""
+        """Whether the error message `said` of a read-only instance shows that the file `name` is corrupt or lost.
+
+        An error about a file that a compaction has removed in the meantime does not count.
+        """
         if name not in said:
             return False
         gone = not (self._folder / name.lstrip("/")).exists()
@@ -55,7 +62,7 @@ class FileChecks:
     def _check_list(self, _: int) -> tuple[int, bool]:
         """Read MANIFEST and CURRENT, which RocksDB itself reads only on opening."""
         error = self._error_of_list()
-        # RocksDB also blames the manifest for a file that a compaction has just removed, but never twice for one file.
+        # A file that a compaction has just removed also causes this error, so report it only if it repeats.
         if error is not None and str(error) == str(self._error_of_list()):
             raise self._failure(error) from error
         return 0, False

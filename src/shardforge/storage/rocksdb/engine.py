@@ -91,8 +91,8 @@ class RocksEngine(RocksReader):
     ) -> None:
         """Open the instance.
 
-        With `damaged`, it opens even though some files are corrupt; see `options_of`. `roomy` is for after a flush has
-        run out of disk space, and enlarges the memtable so that RocksDB does not start another flush soon.
+        With `damaged`, it opens even though some files are corrupt; see `options_of`. Pass `roomy` when reopening after
+        a flush has run out of disk space. It enlarges the memtable, so that RocksDB does not start another flush soon.
         """
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
@@ -297,7 +297,10 @@ class RocksEngine(RocksReader):
         waits.begin_flush(self._database)
 
     def note_lost_time(self, seconds: float) -> None:
-        """Start a flush once scans have lost as much time as it would cost. Tombstones are slowest in the memtable."""
+        """Record time that a scan spent skipping tombstones, and start a flush once the total exceeds a flush's cost.
+
+        Tombstones are slowest to skip while they are in the memtable.
+        """
         self._lost_seconds += seconds
         if self._lost_seconds < FLUSH_SECONDS_MIN or self._get is closed_get or self.damage is not None:
             return
@@ -328,10 +331,10 @@ class RocksEngine(RocksReader):
         self._cursors = []
 
     def checkpoint(self, path: Path, accounts: Collection[bytes] = ()) -> None:
-        """Create a checkpoint from hard links. With no WAL it must flush first, unless `accounts` are already flushed.
+        """Create a checkpoint from hard links. This flushes first, unless the tables in `accounts` are already flushed.
 
-        Avoiding the flush matters: each one creates a file that overlaps the earlier ones, so every fourth causes a
-        compaction.
+        The flush is needed because there is no WAL. Avoiding it matters: each flush creates a file that overlaps the
+        earlier files, and every fourth flush causes a compaction.
         """
         if accounts and self._recent.are_flushed(accounts) and self._link_flushed(path):
             return
@@ -371,7 +374,7 @@ class RocksEngine(RocksReader):
                 self.write_rate()
             except DamageError, EngineError:
                 return  # the next write reports it
-            # RocksDB would now wait for as much free space as a compaction reads, however little it writes.
+            # After a failed compaction, RocksDB waits for as much free space as it reads, however little it writes.
             self.retire()
             raise no_space()
 

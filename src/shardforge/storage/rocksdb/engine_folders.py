@@ -1,14 +1,16 @@
 """Manages a shard's engine directories: `data`, and `data.1`, `data.2` and so on while a replacement is being built.
 
+An engine is replaced, for example by a snapshot from another node, in these steps:
+
     data.7/ is durable  ->  metadata.toml names it  ->  data/ is removed  ->  data.7/ becomes data/
 
-The second step is the commit point, and the next start completes the remaining steps. The first releases of format 2
-kept the numbered names, so their directories are renamed to `data` in the same way.
+The second step is the commit point. After a crash, the next start completes the remaining steps. The first releases of
+format 2 kept the numbered names, so their directories are renamed to `data` in the same way.
 
 RocksDB opens and deletes files by path for as long as an instance has readers, and an open cursor can outlive the
-engine by a long time. So each instance gets its own path, which leads through an empty directory called its *anchor*
-(unrelated to a transaction's anchor): `data/open.3/..`. Once the anchor is removed, the instance can access only the
-files that it already has open.
+engine by a long time. An old instance could thus touch the files of the engine that has replaced it. So each instance
+gets its own path, which leads through an empty directory called its *anchor* (unrelated to a transaction's anchor):
+`data/open.3/..`. Once the anchor is removed, the instance can access only the files that it already has open.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ _UNREADABLE: Final = re.compile(
 )
 """Matches RocksDB's messages for one of its files being missing or unreadable."""
 _FOLDERS: Final = re.compile(r"(?<!\S)(?:/[^:]*|\S*)/(?!output error)")
-"""Matches a path's directories, whose names could contain any word. Only absolute paths are matched across spaces."""
+"""Matches the directory part of paths, which is stripped so that no directory name is mistaken for an error.
+
+Only absolute paths are matched across spaces.
+"""
 _LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """Matches RocksDB's messages for a corrupt manifest."""
 _CLOSING: Final = "Already mutably borrowed"

@@ -1,7 +1,8 @@
-"""Computes the bytes per account (table or index) in RocksDB's files. Each immutable file is read only once.
+"""Computes the bytes per account (table or index) in RocksDB's files, for size statistics.
 
-If a file holds a single account, its size comes from the file's properties. Otherwise it comes from the file's index.
-Only blocks that cross an account boundary are read, and at most `MIXED_MAX` of them per file.
+Files are immutable, so each is read only once. If a file holds a single account, its size comes from the file's
+properties. Otherwise it comes from the file's block index. Only blocks that cross an account boundary are read, and at
+most `MIXED_MAX` of them per file.
 """
 
 from __future__ import annotations

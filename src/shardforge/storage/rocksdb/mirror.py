@@ -1,11 +1,14 @@
 """Implements a *mirror*: a RocksDB secondary instance that reads another process's files and tails its WAL.
 
+It lets a process read a shard that belongs to another process on the same machine, without a request to that process.
+
 Secondary instances have these pitfalls, which tests cover:
 
-- A secondary reads the manifest first and the WAL files second. A flush between the two can delete a WAL file that it
-  has not finished, and it then continues with the next one. So a catch-up is valid only if the manifest is unchanged.
-- The primary may start a new manifest, and delete the old one later than a WAL file. So a catch-up is also invalid if
-  CURRENT was replaced, which happens before either deletion.
+- A secondary reads the manifest first and the WAL files second. A flush in between can delete a WAL file that the
+  secondary has not finished, and the secondary then skips to the next file. So a catch-up is valid only if the manifest
+  is unchanged.
+- The primary may start a new manifest, and delete a WAL file before it deletes the old manifest. So a catch-up is also
+  invalid if CURRENT was replaced, which happens before either deletion.
 - After a flush, a secondary keeps its old memtable until the next WAL file has a record, and `get` finds stale values
   there. The caller can detect that with a key that every batch writes.
 - rocksdict creates the primary's directory if it is missing. So the instance accesses it through a symbolic link.
@@ -98,7 +101,7 @@ class RocksMirror(RocksReader):
 
     @property
     def has_large_values(self) -> bool:
-        """Always True, because a mirror does not track large values."""
+        """Always True, because a mirror does not track large values and must assume that some exist."""
         return True
 
     def _failure(self, error: Exception, doing: str, database: object = None) -> StorageError:

@@ -122,7 +122,7 @@ def options_of(
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_open_files(open_files + _NOT_FOR_DATA)
-    options.set_table_cache_num_shard_bits(1)  # with the default 64 parts, five files in one cause an eviction
+    options.set_table_cache_num_shard_bits(1)  # the default of 64 partitions evicts when just five files share one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # otherwise the last reader deletes old files on the event loop
     options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)

@@ -1,13 +1,13 @@
-"""Stores the pieces of sorted files that are not linked yet in separate files, rather than inside RocksDB.
+"""Stores the pieces of an incoming SST file in a separate file on disk, rather than inside RocksDB.
 
-A bulk load replicates a sorted file through the Raft log in *pieces*, each written to the engine as a value. Afterwards
+A bulk load replicates an SST file through the Raft log in *pieces*, each written to the engine as a value. Afterwards
 the file is *linked*, which means that RocksDB ingests it. Until then, the pieces are stored as follows:
 
     f <name> <number>     in RocksDB: a stub (a short placeholder) that records the piece's location
-    000007.pieces         the pieces of one sorted file, concatenated
+    000007.pieces         the pieces of one SST file, concatenated
 
 To readers, the pieces look like normal values. But they do not fill memtables, and compactions do not rewrite them.
-Once all pieces have arrived, their file is the sorted file itself, so it can be linked without copying.
+Once all pieces have arrived, the `.pieces` file is the SST file itself, so it can be linked without copying.
 
 Invariant: a piece is durable before its stub is written. A file is deleted only when neither the flushed state nor any
 snapshot has a stub that refers to it.
@@ -38,7 +38,10 @@ SIZE_MIN: Final = 64 << 10
 _SUFFIX: Final = ".pieces"
 _NUMBER_BYTES: Final = 4
 _OFFSET_MAX: Final = 1 << 30
-"""Offsets stay below this, so that none can be mistaken for the end of a large value's magic bytes."""
+"""Offsets stay below this.
+
+They follow `MARK` in a stub, so a larger one could make it look like a large value's stub.
+"""
 _STUB: Final = struct.Struct(f">{len(MARK)}sIIII")
 
 
@@ -63,14 +66,14 @@ def _path(folder: Path, file: int) -> Path:
 
 
 class PieceReader:
-    """Reads pieces. While it is referenced, no file is deleted that had a stub when this reader was obtained."""
+    """Reads pieces. Holding a reader pins every file that was in use when the reader was obtained."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.later: PieceReader | None = None
-        """The reader that replaced this one.
+        """The reader that replaced this one, which pins the files that became unused later.
 
-        This reference keeps it alive, because a holder of this reader may also need the files that become unused later.
+        A holder of this older reader may need those files too, so this reference keeps the newer reader alive.
         """
 
     def read(self, stub: bytes) -> bytes:

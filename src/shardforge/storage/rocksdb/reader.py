@@ -81,7 +81,7 @@ class RocksReader:
         self._is_writing = False
         """Whether a write is in progress. Other threads may already see it, but pooled iterators would not."""
         self._cleared = 0
-        """The number of range deletions (`_cleared`), and how many of them preceded the last flush (`_flushed`)."""
+        """The number of range deletions so far. `_flushed` is its value at the last flush."""
         self._flushed = 0
         self._retired = False
         self._large = LargeValues((), (), whole=False)
@@ -103,7 +103,8 @@ class RocksReader:
         if self.damage is None and isinstance(found, DamageError) and not replaced:
             if self._retired:  # it can no longer open its files
                 return EngineClosedError()
-            self.damage = DamageError(found.message)  # a raised error would keep iterators and files alive
+            # Store a copy: a raised error's traceback pins iterators and files.
+            self.damage = DamageError(found.message)
         return found
 
     def get(self, key: bytes) -> bytes | None:

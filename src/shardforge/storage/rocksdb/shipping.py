@@ -1,9 +1,11 @@
-"""Transfers a RocksDB instance as files (`storage.file_sets`), from a checkpoint at the sender to a new directory.
+"""Transfers a RocksDB instance to another node as files, from a checkpoint at the sender to a new directory.
 
-Invariant: no engine is ever built from corrupt files. The receiver verifies the checksum of every block that it has
-written, and of every piece in a piece file. It also verifies that the MANIFEST lists exactly the SST files received. An
-SST file that is hard-linked from another process on the machine is not verified, because the machine already had that
-same file.
+It implements the interfaces of `storage.file_sets`.
+
+Invariant: no engine is ever built from corrupt files. The receiver verifies the checksum of every SST block that it has
+written, and of all data in the `.pieces` files of unfinished bulk loads. It also verifies that the MANIFEST lists
+exactly the SST files received. An SST file that is hard-linked from another process on the machine is not verified,
+because the machine already had that same file.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class RocksExport:
 
 
 class RocksImport:
-    """Receives files into a directory, which then becomes a staged engine."""
+    """Receives files into a directory, and opens it as an engine that can then replace the shard's current one."""
 
     def __init__(self, folder: Path, open_engine: Callable[[Path], Engine]) -> None:
         self._folder = folder

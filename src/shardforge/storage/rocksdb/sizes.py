@@ -1,6 +1,7 @@
 """Estimates how a RocksDB instance's bytes are distributed over the key space, from its file list and file indexes.
 
-The only pairs read are one in each of a few hundred slices, to check whether that slice still has live data.
+This avoids scanning the data. `weights` cuts the files' blocks into a few hundred *slices* of similar size, and reads
+only one pair of each slice, to check that the slice still has live data.
 """
 
 from __future__ import annotations

@@ -104,7 +104,7 @@ class RocksSnapshot:
     __slots__ = ("_cursor", "_database", "_engine", "_pieces", "_yields")
 
     def __init__(self, cursor: Any, engine: RocksReader, database: Any, pieces: PieceReader, *, yields: bool) -> None:
-        """With `yields`, the snapshot yields while a large value is read."""
+        """With `yields`, reading a large value lets other tasks run between its pieces."""
         self._cursor = cursor
         self._engine = engine
         self._database = database

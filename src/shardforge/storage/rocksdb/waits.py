@@ -1,6 +1,8 @@
-"""Wraps the rocksdict calls that would wait for RocksDB's background work while holding the GIL or the event loop.
+"""Avoids the rocksdict calls that would wait for RocksDB's background work while holding the GIL or the event loop.
 
-All instances of a process share one compaction thread, so such a wait can last as long as any shard's compaction.
+All instances of a process share one compaction thread, so such a wait can last as long as any shard's compaction. This
+module provides variants that do not wait that way. It also computes the rate to which callers must throttle their
+writes, since RocksDB's own write stalls would hold the GIL.
 """
 
 from __future__ import annotations

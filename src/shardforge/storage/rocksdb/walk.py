@@ -1,4 +1,9 @@
-"""Implements `Walk`, the engine's point-in-time iterator, for RocksDB."""
+"""Implements `Walk`, the engine's point-in-time iterator, for RocksDB.
+
+There are two kinds. A *brief* iterator comes from a pool, and *gives up* (stops early) after a few tombstones. A
+*thorough* iterator steps over any number of tombstones, and reports the time that this takes, so that the engine can
+decide to flush.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +57,7 @@ class RocksWalk:
             self.previous()
 
     def gave_up(self) -> bool:
-        """Whether the iterator has no pair because it hit too many tombstones, not the end. Raises StorageError."""
+        """Whether the iterator stopped because of too many tombstones, and not at the end. Raises StorageError."""
         if not self._brief:
             self._engine.check(self._cursor, self._database)
             return False

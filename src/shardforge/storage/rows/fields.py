@@ -98,7 +98,7 @@ class Field:
         self.oid: i64 = oid
         """The column's type in this layout, or 0 if the layout lacks the column."""
         self.constant = constant
-        """The value of a column that the layout lacks."""
+        """The value to return if the layout lacks the column."""
         self.bit: i64 = 0
         self.at: i64 = 0
         """The offset of a fixed-width value. For a variable-width one, the offset at which its end offset is stored."""
@@ -159,7 +159,7 @@ class Field:
         return data if kind == _BYTES else self.decode(data)
 
     def holds(self, row: bytes, text: bytes) -> bool:
-        """Whether the bytes of a non-NULL value equal `text`."""
+        """Whether the column's bytes in this row equal `text`. The column must not be NULL."""
         start, end = self.start(row), self.end(row)
         return end - start == len(text) and row[start:end] == text
 
@@ -225,7 +225,7 @@ class FieldReader:
         return self.row(b"", row)
 
     def row(self, key: bytes, row: bytes) -> tuple[Any, ...]:
-        """Return the selected values of one row, which may include its key."""
+        """Return the selected values of one row. If `KEY` is selected, its value is `key`."""
         fields = self.fields(row)
         try:
             return tuple(key if field.kind == _KEY else field.value(row) for field in fields)

@@ -16,7 +16,7 @@ _FLAG: Final = 2
 _UUID: Final = 3
 _TEXT: Final = 4
 SORT_KEY: Final = 5
-"""The form of collated text. Decoding returns its sort key, from which the text can be recovered."""
+"""The encoding of collated text. It is decoded only as far as its sort key, from which the text can be recovered."""
 _WORDS: Final = frozenset((20, 21, 23, 1082, 1083, 1114, 1184))
 """The oids of the integer types, date, time and the timestamp types."""
 _ASCENDING: Final = {16: _FLAG, 2950: _UUID, 25: _TEXT, 1043: _TEXT}
@@ -25,7 +25,7 @@ _BIAS: Final = 1 << 63
 
 
 def forms_of(columns: Sequence[KeyColumn]) -> list[int]:
-    """Return the encoding form of each leading key column, stopping at the first that cannot be decoded."""
+    """Return how each leading key column is encoded, for `read_key`. Stops at the first that cannot be decoded."""
     forms: list[int] = []
     for oid, descending, _ in columns:
         if oid in _WORDS:

@@ -1,4 +1,8 @@
-"""Sorts many keys with vectorized operations. PURE."""
+"""Sorts many binary keys with vectorized operations. PURE.
+
+If the keys have equal lengths and differ in only a few byte positions, those bytes are packed into 64-bit integers,
+which sort faster than byte strings.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Searches a stored tsvector without parsing it. PURE.
+"""Searches a stored tsvector for a lexeme without parsing all of it. PURE.
 
-The stored text is JSON without whitespace, with the lexemes in order: `[["cat",[4,12]],["dog",[]]]`.
+A tsvector is normally a tuple of *entries*, each a lexeme with its positions. It is stored as JSON without whitespace,
+with the lexemes in order: `[["cat",[4,12]],["dog",[]]]`. A `LazyVector` finds a lexeme by a substring search in that
+text, and builds the whole tuple only when something else needs it.
 
 Invariant: a lazy vector equals the tuple of its entries, and has the same ordering and hash as that tuple.
 """

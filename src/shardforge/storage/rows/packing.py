@@ -1,7 +1,9 @@
 """Defines *packed* result rows, which carry stored rows so that a server can send columns without decoding them. PURE.
 
-A packed row is a tuple whose first item is its `Packing`. Its other slots hold stored rows or computed values. Either
-all rows of a batch have the same packing, or none is packed.
+A packed row is a tuple whose first item is its `Packing`, which maps each result column to a *slot* (an index in the
+tuple). A slot holds either a stored row or a computed value. For example, a result row of `SELECT a, b, c + 1 FROM t`
+can be `(packing, stored row of t, value of c + 1)`. Either all rows of a batch have the same packing, or none is
+packed.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from shardforge.storage.rows.fields import FieldReader
 from shardforge.storage.rows.rowcodec import Decoder, Row, RowCodec
 
 VALUE: Final = -1
-"""The position used for a column whose slot holds the value itself."""
+"""A pseudo position, for a result column whose slot holds a computed value and not a stored row."""
 
 
 @final
@@ -23,7 +25,10 @@ class Packing:
     """Describes where the columns of a result are located in its packed rows."""
 
     def __init__(self, codecs: dict[int, RowCodec], columns: Sequence[tuple[int, int]]) -> None:
-        """`codecs` has a codec for each slot with a stored row. `columns` lists (slot, position in newest layout)."""
+        """`codecs` has a codec for each slot that holds a stored row.
+
+        `columns` has, for each result column, its slot and its position in the table's current columns, or `VALUE`.
+        """
         self._codecs = codecs
         self._positions: dict[int, list[int]] = {slot: [] for slot in codecs}
         self.columns: list[tuple[int, int]] = []

@@ -182,7 +182,10 @@ class RowPatcher(_RowEncoder):
         return self._joined(fields, nulls, parts, len(row) + growth)
 
     def _rewritten(self, row: bytes, values: Row) -> bytes | None:
-        """Like `patched`, by decoding and re-encoding. Used for older layouts, and large rows whose decoding yields."""
+        """Like `patched`, but by decoding and re-encoding the row.
+
+        This handles rows of older layouts, and rows so large that copying them must yield to the event loop.
+        """
         new = list(self._codec.decode(row))
         for place in self._places:
             new[place.position] = values[place.source]
@@ -232,7 +235,8 @@ def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
     places = list(layout.variable)
     ends: dict[int, int] = {}
     for index, position in enumerate(places):
-        if wanted.isdisjoint(places[index : index + 2]):  # neither wanted, nor the start of a wanted one
+        # A column's end offset is also the next column's start, so skip it only if neither column is wanted.
+        if wanted.isdisjoint(places[index : index + 2]):
             codes.append("4x")
             continue
         codes.append("I")

@@ -13,7 +13,7 @@ from shardforge.storage.rows.fields import Columns
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Rows, constant
 
 DAYS_TO_2000: Final = 10_957
-MICROS_TO_2000: Final = 946_684_800_000_000
+MICROS_TO_2000: Final = 946_684_800_000_000  # stored times count from 2000, and Arrow's from 1970
 
 _ARROW: Final = {
     "bool": pa.bool_(),

@@ -214,7 +214,10 @@ def jsonb_class() -> Callable[[Any, bytes], Any]:
 
 
 def _decode_jsonb(data: bytes) -> Any:
-    """Decode jsonb. A long text is parsed eagerly, because parsing yields and not every user of the value may yield."""
+    """Decode jsonb. A short text is parsed lazily, and a long one now.
+
+    Parsing a long text yields to the event loop, which not every later user of the value is allowed to do.
+    """
     return _Classes.jsonb(None, data) if 0 < len(data) <= LARGE_JSON else _Classes.jsonb(json_tree(data), b"")
 
 
@@ -417,7 +420,7 @@ _RECORD: Final = Variable(_encode_record, _decode_record)
 
 ItemsEncode = Callable[[Sequence[Any]], list[bytes]]
 ItemsDecode = Callable[[bytes, int, int, bytes], Sequence[Any]]
-"""(data, offset, count, null bitmap or b"") -> elements."""
+"""Decodes array elements. The arguments are the data, the offset, the count and the null bitmap (or b"")."""
 
 
 def _null_bits(items: Sequence[Any]) -> bytes:

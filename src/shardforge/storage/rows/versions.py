@@ -1,4 +1,8 @@
-"""Selects the visible versions from many engine pairs at once, as a vectorized form of `mvcc.newest_pairs`. PURE."""
+"""Selects the visible versions from many engine pairs at once, as a vectorized form of `mvcc.newest_pairs`. PURE.
+
+Long scans and backups read an engine in columnar batches. Each key's versions are adjacent, newest first, and the last
+eight bytes of an engine key encode the version's timestamp and whether it is a tombstone (see `mvcc`).
+"""
 
 from __future__ import annotations
 
@@ -25,9 +29,9 @@ class Seen(NamedTuple):
     last: bytes
     """The last user key examined."""
     decided: bytes
-    """The last key if its visible version was found, so that its older versions must be ignored. Otherwise b""."""
+    """`last` if its visible version was found, so that the next batch must ignore its older versions. Otherwise b""."""
     newest: int
-    """A timestamp such that no examined version, not even a tombstone, lies between it and the reader's timestamp."""
+    """The newest timestamp among the examined versions, including tombstones, capped at the reader's timestamp."""
 
     def taken(self, places: Any) -> Seen:
         """Return the rows at the given indexes."""
@@ -52,8 +56,9 @@ def timestamps_of(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
 def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
     """Return the indexes of each key's newest version in (after, since], and of all versions in (since, until].
 
-    If `after` is 0, such a newest version is omitted if it is a tombstone. `decided` is a key whose newest version up
-    to `since` was in an earlier batch.
+    This keeps the state at `since` and the full history after it. If `after` is 0, there is no earlier state to delete
+    from, so a key's newest version up to `since` is omitted if it is a tombstone. `decided` is a key whose newest
+    version up to `since` was in an earlier batch.
     """
     times, keys = _suffixes(engine_keys), pc.binary_slice(engine_keys, 1, -8)
     is_old = times >= np.uint64(_TOP - (since << 1 | 1))
@@ -77,7 +82,7 @@ def tombstones_of(remembered: Pairs) -> Pairs:
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
     """Select the rows that are visible at a timestamp from pairs in engine order.
 
-    `decided` is the value that the previous call returned.
+    `decided` is `Seen.decided` from the previous batch.
     """
     times = _suffixes(pairs.keys)
     is_seen = times >= np.uint64(_TOP - (timestamp << 1 | 1))

@@ -1,8 +1,10 @@
 """Reads long spans of an engine's checkpoint as columns, directly from its SST files where that is faster.
 
-The versions of one key may be in several files, so the files are merged range by range, each time up to a key that all
-of them have reached. The merged pairs are used as they are, unless the range contains a deletion, a duplicate key or a
-value stored in pieces. Such a range is read through the engine, which knows which entry is newer.
+RocksDB returns one pair per call, which is slow in Python, whereas a file's blocks can be decoded in bulk. The span may
+be spread over several overlapping files. Each step buffers some blocks of every file, and merges them up to the
+smallest of the buffers' last keys. The merged pairs are used as they are, unless the range contains a deletion, a
+duplicate key or a large value that is stored in pieces. Such a range is read through the engine, which knows which
+entry is live.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | 
             break
         if found is not None:
             yield found
-        elif after:  # a scan would also read the skipped files
+        elif after:  # look up single keys, since a scan would also read the files that `after` rules out
             yield from in_columns(_later(copy.engine, parts, after), size)
         else:
             yield from _asked(copy.engine, at, last + b"\x00", size)

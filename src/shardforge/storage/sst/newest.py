@@ -49,7 +49,10 @@ def _has_versions_outside(file: CopiedFile, table: Table, start: bytes, end: byt
 
 
 def _contents(path: Path) -> bytes:
-    """Return a fingerprint that detects a file being overwritten by a copy, which leaves the attribute in place."""
+    """Return the file's size and modification time, which are stored with the timestamp to detect a stale attribute.
+
+    Copying another file over this one would leave the attribute in place.
+    """
     facts = path.stat()
     return b"%d %d " % (facts.st_size, facts.st_mtime_ns)
 

@@ -20,7 +20,7 @@ from shardforge.storage.rows.rowblocks import Mask, Rows, binary, of_matrix, row
 
 _KEY_BYTES_MAX: Final = 512
 _PADDING: Final = _KEY_BYTES_MAX + 8
-"""Zero padding after the last block. It is decoded as a pair too, so it must cover a header and the longest key."""
+"""Zero padding after the last block. It is decoded like a pair, so it must cover a header and the longest key."""
 _TRAILER: Final = 8
 """The size of the trailer after each key in a block, which holds the entry's type and sequence number."""
 _PUT: Final = 1
@@ -66,7 +66,7 @@ def pairs_in(blocks: Sequence[bytes]) -> Pairs:
     data = np.frombuffer(b"".join([*blocks, bytes(_PADDING)]), np.uint8)
     ends = np.cumsum(np.fromiter(map(len, blocks), np.int64, len(blocks)))
     starts, limits = _stretches(data, ends)
-    nowhere = int(ends[-1])  # the zero padding decodes as an empty pair
+    nowhere = int(ends[-1])  # finished intervals point here, since zeros decode as an empty pair
     steps: list[tuple[Mask, Places, Places, Places, Places, Places]] = []
     at = starts
     while (active := at < limits).any():

@@ -218,9 +218,9 @@ def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _indexed(block: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
-    """Decode an index block into bounds and locations.
+    """Decode an index block into an upper key bound and a location for each data block.
 
-    A block's keys are at most its bound, and later keys exceed it.
+    A block's keys are at most its bound, and the keys of all later blocks exceed that bound.
     """
     end = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
     at, lasts, places = 0, [], []

@@ -131,7 +131,7 @@ def pack_record(sequence: int, offset: int, kind: bytes, payload: bytes, *, begi
 def pack_record_head(
     sequence: int, offset: int, kind: bytes, payload: bytes, body: bytes, *, begins: bool = False
 ) -> bytes:
-    """Encode a record whose payload continues with `body`, up to but not including `body`."""
+    """Encode a record whose full payload is `payload` + `body`, but omit `body`, which the caller appends."""
     letter = kind.lower() if begins else kind
     checksum = extended(crc32c(_PLACE.pack(sequence, offset, letter) + payload), body)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload) + len(body), checksum) + payload

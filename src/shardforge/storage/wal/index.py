@@ -101,9 +101,11 @@ class LogIndex:
         self.base_index, self.base_term = index, term
 
     def lower_base(self, index: int) -> None:
-        """Make the log end just before `index`, when a replayed record overwrites the start of the first segment.
+        """Move the base back to `index` - 1, when recovery replays a record that overwrites entries at or before the
+        base.
 
-        The earlier entries were in segments that have since been removed, so a later record supplies the true base.
+        This happens if those entries were in segments that have since been removed. The base's term is unknown until a
+        later record supplies the true base.
         """
         self.cut(self.base_index + 1)
         self.base_index, self.base_term = index - 1, -1

@@ -179,7 +179,7 @@ class RaftLog:
         while first - 1 > index.base_index and index.place(first - 1)[:2] >= kept:
             first -= 1
         tail = [_Change(ENTRY, pack_entry(*entry), entry[0]) for entry in self.read(first, index.last_index + 1)]
-        # The retained part must contain the entry that the new segment follows, even if a reset came later.
+        # The new segment's START record must name an entry of the retained part, even if a reset came later.
         known = found.at_mark if kept.sequence else index
         last = min(first - 1, known.last_index)
         start = last, known.term(last) or 0
@@ -525,7 +525,7 @@ class RaftLog:
                 self._files.reserve(self._descriptor, offset, wanted)
             except OSError as error:
                 if is_full(error):
-                    continue  # other errors mean no preallocation support; the write will fail if need be
+                    continue  # any other error means that preallocation is unsupported, so proceed without it
             self._reserved_end = max(self._reserved_end, offset + wanted)
             return
         raise self._no_space()
@@ -560,7 +560,7 @@ class RaftLog:
         """Drop the durable entries up to `index`, and remove the segments that hold no other entries. Blocks."""
         with self._state:
             self._check_usable()
-            if index > self._index.base_index:  # a full disk may have interrupted an earlier attempt after this
+            if index > self._index.base_index:  # false on a retry after a full disk failed the sync below
                 assert index <= self._durable_index, "only durable entries may be dropped"
                 self._rebase(index, self._index.term(index) or 0)
         self.sync()
@@ -573,7 +573,7 @@ class RaftLog:
                 doomed = [sequence for sequence in self._segments if sequence < oldest]
             try:
                 for sequence in sorted(doomed):
-                    self._files.discard(self._path(sequence))  # the shard's commits are blocked meanwhile
+                    self._files.discard(self._path(sequence))  # freeing the space inline would block commits
                     with self._state:
                         del self._segments[sequence]
                 if doomed:

@@ -270,7 +270,11 @@ class _Replay:
 
 
 def _proof(segment: Segment, offset: int) -> LogRecord | None:
-    """Return an intact record after unreadable data that proves that the data was durable, if there is one."""
+    """Return an intact record after `offset` that starts a later write, or None.
+
+    A write starts only after the previous one is synced, so such a record proves that the unreadable data at `offset`
+    was durable. In a segment of format 1, which does not mark writes, any intact record counts.
+    """
     found = next_intact(segment.data, segment.header.sequence, offset)
     while found is not None and segment.header.tells_writes and not found.begins:
         found = next_intact(segment.data, segment.header.sequence, found.end - 1)
