@@ -181,7 +181,7 @@ def _tells_of_fault(record: logging.LogRecord) -> bool:
     if sqlstate == "XX001":
         return "is quarantined" in record.getMessage()
     return sqlstate in ("58030", "58000") and record.getMessage().endswith(
-        (os.strerror(errno.EIO), "bulk work has ended")
+        (os.strerror(errno.EIO), "bulk worker process has exited")
     )
 
 
