@@ -22,9 +22,9 @@ _EQUALITIES: Final = (1292, 1265)
 
 
 def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
-    """Switch the statement's scans to dated ctids if it modifies data and orders ctids.
+    """Switch the statement's scans to dated ctids if it modifies data and sorts ctids or compares them by order.
 
-    A statement that paginates by `ctid > $1` keeps the plain numeric order, because the value of `$1` has no timestamp.
+    A statement that paginates by `ctid > $1` keeps the numeric order of ctids, because `$1` carries no timestamp.
     """
     nodes = list(walk.nodes(statement))
     if not any(isinstance(node, tree.Change) for node in nodes):
@@ -74,7 +74,7 @@ def _lower_operand(node: Any) -> tree.Expression | None:
 
 
 def _is_lower_bound(node: Any) -> bool:
-    if isinstance(node, tree.RowCompare):  # pagination can go in either direction
+    if isinstance(node, tree.RowCompare):  # a row comparison with a constant ctid can paginate in either direction
         return any(value.type == oids.TID and not walk.references(value) for value in (*node.left, *node.right))
     lower = _lower_operand(node)
     return lower is not None and not walk.references(lower) and not walk.has(lower, tree.Subquery)

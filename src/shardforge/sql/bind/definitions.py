@@ -1,8 +1,10 @@
 """Binds stored SQL text to the objects that its names resolved to at creation (docs/internals/definitions.md).
 
-A `Definition` holds the name resolutions (bindings) of one stored text, such as a view's query or a CHECK expression.
-Every name lookup consults it first: a new definition records the result, and a stored definition recalls it. Each parse
-node is marked with its definition, because rules combine trees from several definitions into one.
+The catalog stores a view's query or a CHECK expression as text, which is bound again when it is used. A view on `t`
+must still read the same table after `t` is renamed or the search path changes. So a `Definition` holds the name
+resolutions (bindings) of one stored text. Every name lookup consults it first: a new definition records the result, and
+a stored definition returns the recorded result. Each parse node is marked with its definition, because rewrite rules
+(CREATE RULE) combine trees from several definitions into one.
 
 Invariant: the search path never affects a name that has bindings, and objects or columns created later are invisible.
 """
@@ -84,7 +86,7 @@ class Definition:
         """Record that the text references a column, if the definition is new."""
 
     def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
-        """The columns as of the text's creation, with their original order and names. A dropped one is None."""
+        """The row type's (name, column) pairs as of the text's creation. The column is None if it was dropped since."""
         known = self._rows.get(row.id)
         if known is None:
             return [(column.name, column) for column in fields_of(row)]
@@ -207,7 +209,7 @@ _SPELLED: Final = _SpelledExpression()
 
 
 def definition_of(node: Node) -> Definition:
-    """The definition of an unwrapped parse node."""
+    """The definition of a parse node. `node` is the inner dict, without the `{"A_Expr": ...}` wrapper."""
     found: Definition = node.get(MARK, BY_PATH)
     return found
 
@@ -245,7 +247,7 @@ def parsed_expression(text: str, definition: Definition) -> Node:
 
 
 def assigned(value: Node, type_oid: int, typmod: int = -1, collation: str = "") -> Node:
-    """Wrap a marked tree in an assignment cast that is not printed.
+    """Wrap a marked tree in an assignment cast that does not appear in printed SQL.
 
     The cast gets the tree's definition, so a literal under it is parsed with the tree's bindings.
     """

@@ -44,7 +44,7 @@ _SEES_FORMATS: Final = SETTING << _SEES
 _SEES_SEQUENCES: Final = SEQUENCE << _SEES
 
 COUNTED: Final = 1 << 16
-"""Must be called for exactly the rows that reach it, even if it changes nothing, since the call can fail."""
+"""Must be called for exactly the rows that reach it in the plan, even if it changes nothing: it can fail."""
 SNAPSHOT: Final = 1 << 17
 """Reads tables as of the start of its statement, so that statement's writes must be hidden from it."""
 
@@ -146,7 +146,7 @@ def has_effects(value: Any) -> bool:
 
 
 def seen_by(effects: Effects) -> Effects:
-    """The changes that something with these effects can see."""
+    """The change bits that an expression with these effects can observe."""
     return effects >> _SEES & CHANGES
 
 

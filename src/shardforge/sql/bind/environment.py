@@ -66,7 +66,7 @@ class Variables(Protocol):
         ...
 
     def domain(self, index: int) -> int:
-        """The domain of a parameter's variable; 0 for none."""
+        """The oid of the domain of the variable that parameter `index` holds, or 0 if its type is not a domain."""
         ...
 
     def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
@@ -77,7 +77,7 @@ class Variables(Protocol):
         ...
 
     def relation(self, name: str) -> tuple[int, int] | None:
-        """(index of the parameter that holds the rows, row type) of a transition table."""
+        """Look up a trigger's transition table. Returns (index of the parameter that holds its rows, row type)."""
         ...
 
     def field_collations(self, index: int) -> tuple[str, ...]:
@@ -103,7 +103,7 @@ class BindEnvironment:
     settings: BindSettings = SESSIONLESS
     """The session's settings, which also determine whose policies apply. Stored text is bound without a session."""
     defines: bool = False
-    """Whether the statement is a definition that will not run. No policies or rules apply to it."""
+    """Whether the statement is bound only to be stored, as for CREATE VIEW. No policies or rules apply to it."""
     parameter_types: list[int | None] = field(default_factory=list)
     parameter_domains: dict[int, int] = field(default_factory=dict)
     """The domains (or arrays of domains) reported to clients instead of the base types, by zero-based

@@ -1,7 +1,8 @@
-"""Resolves the functions and operators of extensions: by the search path, or by oid in stored text.
+"""Determines which extensions' functions and operators a name can refer to.
 
-Built-in objects are grouped by source: core PostgreSQL, or one of the extensions that ship with ShardForge. Stored text
-(SQL kept in the catalog) can refer to such an object by a generated name that contains its oid.
+Each built-in object has a *source*: core PostgreSQL, or one of the extensions that ship with ShardForge. A lookup
+considers only the sources installed in the schemas that it searches. Stored text (SQL kept in the catalog) can instead
+refer to such an object by a generated name that contains its oid, and this module parses those names.
 """
 
 from __future__ import annotations

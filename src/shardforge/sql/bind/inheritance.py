@@ -63,7 +63,8 @@ def origin_of_check(catalog: CatalogSnapshot | None, table: Table, expression: s
     """The most distant ancestor from which a table inherits a CHECK, or the table itself."""
     if catalog is None or table.inheritance is None:
         return table
-    names = {check.name for check in table.checks if check.expression == expression}  # a parent's text can differ
+    # Also match by name: a parent's text can differ.
+    names = {check.name for check in table.checks if check.expression == expression}
     for parent in filter(None, map(catalog.table_by_id, table.inheritance.parents)):
         for check in parent.checks:
             if (check.name in names or check.expression == expression) and not check.no_inherit:
@@ -105,7 +106,7 @@ def _others(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[int, Table
 def whole_table(catalog: CatalogSnapshot, table: Table) -> Table:
     """Extend a parent table with its descendants' columns, for use as a DML target.
 
-    The last column, `OWNER_COLUMN`, holds the oid of the table that stores the row.
+    The last column, `OWNER_COLUMN`, holds the oid of the table (the parent or a descendant) that stores the row.
     """
     added = [
         Column(number, f"({child.id}.{column.id})", column.type_oid, hidden=True)

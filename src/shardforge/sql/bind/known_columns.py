@@ -1,8 +1,8 @@
-"""Gives the columns of tables, views and composite types the names that a stored definition has for them.
+"""Renames a relation's columns to the names that they had when a view, rule or other definition was created.
 
-A stored definition, such as a view or a rule, keeps the column names and positions that it saw at creation, even if
-columns are later renamed or dropped. A column added later gets an empty name. It then matches neither a name nor `*`,
-but it is part of a whole-row reference.
+Such a definition is stored as SQL text and bound again when it is used. If a view selects `a`, and the column is later
+renamed to `b`, the text still says `a`, so the binder must present the column under its old name and position. A column
+added later gets an empty name. It then matches neither a name nor `*`, but it is part of a whole-row reference.
 """
 
 from __future__ import annotations

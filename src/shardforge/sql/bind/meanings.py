@@ -1,6 +1,8 @@
-"""Records the binder's result for each node of a parse tree, for printing definitions in resolved form.
+"""Records what the binder resolved each node of a parse tree to.
 
-Nodes and expressions are keyed by identity, so the caller must keep the parse tree alive and must not share it.
+Code that prints a definition, such as a view's query, walks the parse tree and looks up each node here: the columns
+that a `*` expands to, the function that a call chose, or the cast that was added to an expression. Nodes and
+expressions are keyed by identity, so the caller must keep the parse tree alive and must not share it.
 """
 
 from __future__ import annotations

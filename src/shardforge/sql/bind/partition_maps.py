@@ -19,13 +19,14 @@ MAPS_MAX: Final = 4096
 """Maximum number of cached maps per database. The oldest is evicted first, so maps of dropped tables age out."""
 
 type Kept = Mapping[int, frozenset[int]]
-"""The partitions that survive pruning: for each partitioned table above them, its surviving direct children."""
+"""The partitions that survive pruning, by oid: maps each partitioned table to its surviving direct children."""
 
 
 class _Known(NamedTuple):
     table: Table
     overlay: int
-    """The version of the snapshot that the map was built from, if that had uncommitted DDL; otherwise 0.
+    """The version of the catalog snapshot that the map was built from, if the snapshot had uncommitted DDL; otherwise
+    0.
 
     The module's invariant might not hold before the commit, so such a map is valid only for that version.
     """

@@ -61,7 +61,7 @@ def table_item(scope: Scope, table: Table, alias: str, node: Node) -> TableItem:
 
 
 class PartitionedItem(TableItem):
-    """A partitioned table, or one with children."""
+    """The FROM item of a partitioned table or an inheritance parent."""
 
     __slots__ = ("_shared",)
 

@@ -47,7 +47,10 @@ class RequiredPrivileges:
     _others: dict[Need, None] = field(default_factory=dict)
 
     def relation(self, oid: int, right: str) -> None:
-        """Require a privilege on a relation. If `column` records columns for it, a privilege on those is enough."""
+        """Require a privilege on a relation.
+
+        If `column` is also called for this relation and privilege, having the privilege on those columns is enough.
+        """
         if not self._off:
             self._relations.setdefault((self.role, oid, right), set())
 

@@ -1,11 +1,13 @@
 """Applies row-level security: the conditions that a table's policies impose on rows read and written.
 
 Rows that are read must pass the USING expressions of the command's policies, before any of the statement's own
-conditions. New rows are checked before they are stored. A view reads as its owner, so the owner's policies apply. The
-check fails closed: only an environment with `defines` set can bind such a table without a known user.
+conditions. New rows are checked before they are stored. A view reads as its owner, so the owner's policies apply.
 
-Commands are identified by letters: 'r' SELECT, 'a' INSERT, 'w' UPDATE and 'd' DELETE. `defines` means that a
-definition, such as a view, is being bound only to resolve its names, and that the result will not run.
+The check fails closed: binding a table with row-level security fails if the current user is unknown. The exception is
+`BindEnvironment.defines`, which means that a definition, such as a view, is being bound only to resolve its names, and
+that the result will not run.
+
+Commands are identified by letters: 'r' SELECT, 'a' INSERT, 'w' UPDATE and 'd' DELETE.
 
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_row_security_policies).
 """

@@ -77,9 +77,9 @@ class Shared:
         self.input_collation = "" if env.variables is None else env.variables.collation or ""
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
-        """Whether the collation pass must run.
+        """Whether the pass that derives collations and applies them to the bound statement must run.
 
-        It must if the statement has COLLATE, a language collation, or two collations that could conflict.
+        It must if the statement has COLLATE, a language-specific collation, or two collations that could conflict.
         """
         self.has_view_domains = False
         """Whether a view has a domain column. Only the view's query shows whether its values have been checked."""
@@ -222,7 +222,7 @@ class Shared:
         if type_oid not in RECORD_OIDS or type_oid in self._row_types or self.catalog is None:
             return
         self._row_types |= {type_oid}
-        row = self.catalog.row_type(type_oid & ~1)
+        row = self.catalog.row_type(type_oid & ~1)  # an array type's oid is its element's plus 1
         for column in () if row is None else fields_of(row):
             self.meet_collation(column.collation)
             self.meet_type(column.type_oid)
@@ -257,7 +257,7 @@ class Shared:
         return None if found is None else found.routine
 
     def effects_of(self, oid: int) -> int | None:
-        """`Call.effects` for a function."""
+        """The side effects of a user-defined function, for `Call.effects`. None for any other function."""
         routine = self.routine(oid)
         return None if routine is None else self.catalog.effects_of(routine)
 
@@ -292,7 +292,7 @@ class RangeColumn:
     """The column that this one renames."""
     hidden: bool = False
     right: tuple[int, int] | None = None
-    """The (relation, attnum) whose privilege is checked on a read, if it differs from this column."""
+    """The (relation, attnum) on which a read needs SELECT, if that is not this column's own (table, attnum)."""
     collation: str = ""
     origin: tuple[int, Column] | None = None
     """For a column that a definition tracks: the oid of its table, view or composite type, and its current
@@ -451,7 +451,7 @@ class Scope:
 
     @contextmanager
     def inside(self, query: View, row: NamespaceEntry) -> Iterator[None]:
-        """Bind parts of a view or policy over one row in the `with` block, hiding the statement's other names."""
+        """Make `row` the only name in scope inside the `with` block, to bind an expression of a view or policy."""
         shared = self.shared
         before = self.parent, self.namespace, self.ctes, shared.env.search_path
         self.parent, self.namespace, self.ctes = None, [row], {}
@@ -464,7 +464,10 @@ class Scope:
             shared.silent -= 1
 
     def if_present(self, row: NamespaceEntry, home: Scope, value: Expression) -> Expression:
-        """Wrap a value of a row in the namespace of `home`, so that it is NULL if the row is absent."""
+        """Wrap `value`, which is read from `row`, so that it is NULL if the row is absent.
+
+        `home` is the row's scope.
+        """
         if row.present is None:
             return value
         if isinstance(row.present, Const):

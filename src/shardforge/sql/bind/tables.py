@@ -1,8 +1,8 @@
 """Binds a table's stored expressions: defaults, generated columns, checks, index keys and index predicates.
 
-The catalog stores these as SQL text. They are bound over a supplied row: one that is not scanned, such as the new row
-of an INSERT, and whose column ids the caller allocates (`new_row`). DML binding uses `bind_parts`, and DDL and index
-builds use the functions at the end of the file.
+The catalog stores these as SQL text. They are bound over a *supplied* row, which the statement provides instead of
+scanning it, such as the new row of an INSERT. The caller allocates that row's column ids (`new_row`). DML binding uses
+`bind_parts`, and DDL and index builds use the functions at the end of the file.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
 from shardforge.sql.types import oids
 
-NEXTVAL: Final = 1574
+NEXTVAL: Final = 1574  # the pg_proc oid of nextval
 XMAX: Final = -4
 """The attnum of `xmax`. Its value is nonzero in a row that ON CONFLICT updated, and zero in an inserted row."""
 
@@ -89,7 +89,10 @@ def new_row(shared: Shared, table: Table) -> dict[int, ColumnId]:
 
 
 def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> NamespaceEntry:
-    """A namespace entry for a supplied row. Virtual columns expand to their expressions, except for printing."""
+    """A namespace entry for a supplied row.
+
+    Virtual generated columns expand to their expressions, unless the statement is bound only to be printed.
+    """
     row = open_stored(scope, table, alias, ids)
     if not scope.shared.env.keep_conversions:
         for column, own in zip(stored_columns(table), row.columns, strict=True):
@@ -302,7 +305,10 @@ def bind_parts(shared: Shared, table: Table, ids: Mapping[int, ColumnId]) -> Tab
 def bind_index_parts(
     shared: Shared, table: Table, ids: Mapping[int, ColumnId]
 ) -> tuple[dict[int, tuple[Expression | None, ...]], dict[int, Expression]]:
-    """(key expressions of indexes that have some, predicates of partial indexes), by index id."""
+    """Returns (keys of the expression indexes, predicates of the partial indexes), each by index id.
+
+    A key that is a simple column is None.
+    """
     expressions: dict[int, tuple[Expression | None, ...]] = {}
     predicates: dict[int, Expression] = {}
     for index in table.indexes:

@@ -1,5 +1,8 @@
 """Resolves SQL type names to (oid, typmod).
 
+A domain resolves to its base type, and its own oid is returned separately. Domain oids are even, and the oid of a
+domain's array type is the next odd number.
+
 Source: PostgreSQL 15, src/backend/parser/parse_type.c.
 """
 

@@ -48,7 +48,7 @@ def nodes(value: Any) -> Iterator[Any]:
     _collect((value,), found)
     if keeps and len(found) <= _KEPT_MAX:
         value.below = found[1:]
-    return chain.from_iterable(parts(found))  # the caller's loop can be long too, so it must yield
+    return chain.from_iterable(parts(found))  # the caller's loop can be long too, so `parts` adds yield points to it
 
 
 def _collect(values: Iterable[Any], found: list[Any]) -> None:

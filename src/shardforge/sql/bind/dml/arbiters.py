@@ -1,5 +1,9 @@
 """Infers the arbiter indexes of ON CONFLICT: the unique indexes that match its conflict target.
 
+A partial index matches only if the target's WHERE clause implies the index's predicate. That can depend on a parameter:
+`WHERE state = $1` matches an index on `WHERE state = 'open'` only if `$1` is 'open'. Each index is therefore returned
+with the parameter values that it assumes.
+
 Source: PostgreSQL 15, src/backend/optimizer/util/plancat.c (infer_arbiter_indexes).
 """
 
@@ -68,7 +72,7 @@ def arbiters_of(
             assumptions = _implied(scope, table, index, wanted, ids) if fits else None
             if assumptions is not None:
                 found[index.id] = (index, assumptions)
-    if not found and not scope.shared.env.defines:  # a dump creates its indexes after its routines
+    if not found and not scope.shared.env.defines:  # restoring a dump creates routines before indexes
         raise QueryError(NO_ARBITER, "42P10")
     return found
 
@@ -138,7 +142,7 @@ def _implied(
 
 
 def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
-    """The parameter values under which `wanted` equals `part`; None when there are none."""
+    """The parameter values under which `wanted` equals `part`. None if no values make them equal."""
     if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
         below = wanted
         while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text

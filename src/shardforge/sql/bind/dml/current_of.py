@@ -23,7 +23,7 @@ from shardforge.sql.types import oids
 _PREFIX: Final = "\0key "
 """The prefix of a key column's name, which cannot be written in SQL. The table's oid follows it."""
 _KEY_OF: Final = 1294
-"""currtid2(text, tid), which is reused to fetch one part of the current row's key."""
+"""The pg_proc oid of currtid2(text, tid). That function is reused to fetch one column of the current row's key."""
 _SYSTEM: Final = {"ctid": (-1, oids.TID), "tableoid": (-6, oids.OID)}
 _GROUPING: Final = ("groupClause", "distinctClause", "havingClause", "valuesLists", "withClause", "larg")
 
@@ -97,7 +97,7 @@ class CursorKeys:
         return [row[: -self._count] for row in rows]
 
     def key_of(self, cursor: str, table: int, place: int, name: str) -> Any:
-        """One part of the current row's key in the table with this oid and name. Raises: 24000."""
+        """Key column number `place` of the current row. `table` is the table's oid, `name` its name. Raises: 24000."""
         if table not in self._tables:
             raise QueryError(f'cursor "{cursor}" is not a simply updatable scan of table "{name}"', "24000")
         if self._row is None:

@@ -70,7 +70,11 @@ from shardforge.sql.types import oids
 
 
 def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ()) -> Insert:
-    """Bind an InsertStmt. `scope` is a fresh level, or that of a MERGE whose source entries are in `beside`."""
+    """Bind an InsertStmt.
+
+    `scope` is a new query level. For the INSERT action of a MERGE it is the MERGE's level, and `beside` holds the MERGE
+    source's namespace entries, which RETURNING can reference.
+    """
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
     # CREATE TABLE AS and REFRESH fill their table without the INSERT privilege.
@@ -181,7 +185,7 @@ def _whole_columns(
     scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     """Assemble columns that are assigned in parts, as in `a[1], a[2]`, starting from NULL."""
-    kept = {part.name for part in parts}  # the other listed columns take their defaults
+    kept = {part.name for part in parts}  # a listed column that is not in `parts` takes its default
     values: dict[int, Expression] = {}
     for item, part, column in zip((e for e in entries if e["ResTarget"]["name"] in kept), parts, given, strict=True):
         entry = item["ResTarget"]

@@ -1,10 +1,8 @@
 """Binds MERGE as a WITH query that joins source and target, plus one DML node per WHEN clause.
 
-Each DML node reads the joined rows that match its clause. It has its own RETURNING, in which `merge_action()` is
-therefore a constant.
-
 The WITH query is materialized. Each of its rows has an extra column, `which`, with the position of the first WHEN
-clause that matches the row.
+clause that matches the row. Each DML node reads the rows whose `which` is its own clause. RETURNING is bound separately
+for each node, so `merge_action()` becomes a constant.
 
 Source: PostgreSQL 18, src/backend/parser/parse_merge.c (transformMergeStmt).
 """
@@ -128,7 +126,10 @@ class _Sides:
             self._in_source = ColumnRef(scope.shared.new_column(), oids.BOOL)
 
     def enter(self, clause: Node) -> Expression:
-        """Put the sides that a clause can see in scope. Returns the condition under which a row matches it."""
+        """Put in scope the source, the target or both, as a WHEN clause allows.
+
+        Returns the clause's match condition.
+        """
         scope, kind = self._scope, clause["matchKind"]
         unseen = [self._row] if kind == _NOT_MATCHED else self._source if kind == _NO_SOURCE else []
         scope.namespace = [
@@ -164,7 +165,10 @@ class _Sides:
         return bind_returning(scope, self._node["returningClause"], old=self._row, new=new)
 
     def joined(self, kinds: set[str]) -> Relation:
-        """The join of both sides, as clauses of these kinds need it. Call after all clauses are bound."""
+        """Join source and target, with the join type that the WHEN clauses' match `kinds` require.
+
+        Call this after all clauses are bound, so that the join returns every column that they use.
+        """
         self.target.note_reads(self._scope)
         source = self._source_item.build()
         if self._in_source is not None:

@@ -1,8 +1,9 @@
-"""Finds the assigned values that already have their column's domain, and so can be NULL despite its constraints.
+"""Finds the assigned values that can be NULL even though their column's domain forbids NULL.
 
-An outer join can produce NULL in any domain, and PostgreSQL stores such a NULL without checking it again. This pass
-runs after a DML statement is bound, and records where that applies as null paths: the field offsets that lead to each
-exempt part of a value (`expressions/domain_nulls.py`).
+An outer join can produce NULL in a column of a NOT NULL domain. If INSERT ... SELECT assigns that value to a column of
+the same domain, PostgreSQL stores it without checking the domain again. To match that, this pass runs after a DML
+statement is bound and records the exempt values as *null paths*: the field offsets that lead to each exempt part of a
+value (`expressions/domain_nulls.py`).
 """
 
 from __future__ import annotations

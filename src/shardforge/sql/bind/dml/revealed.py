@@ -1,8 +1,8 @@
-"""Binds a view in FROM together with its underlying row, for the rules of a relation modified through views.
+"""Binds a view in FROM together with the row of its underlying relation, for rewrite rules (CREATE RULE).
 
-A rule sees all columns of its relation, including those that the views above it omit. `stored.rules` marks the
-statement's relation with `reveals`, the oid of the relation that has the rules. That relation's row is then in scope
-under the alias `BELOW`.
+Suppose that view `v` shows only column `a` of table `t`, and that a rule on `t` reads `OLD.b`. An UPDATE of `v` fires
+the rule, which needs `b` although the view omits it. So `stored.rules` adds the key `reveals` to the RangeVar of `v`,
+with the oid of `t`. This module then puts the whole row of `t` in scope too, under the alias `BELOW`.
 """
 
 from __future__ import annotations

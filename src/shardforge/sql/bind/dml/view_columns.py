@@ -140,7 +140,7 @@ class Ruled(NamedTuple):
     event: str
     rules: list[Rule]
     views: tuple[View, ...]
-    """The outermost first."""
+    """Ordered from the outermost view to the innermost."""
 
 
 def changed_relations(catalog: CatalogSnapshot, named: Table | View, event: str) -> Iterator[Table | View]:
@@ -193,13 +193,13 @@ def columns_read(view: View, below: Table | View) -> list[Column]:
 
 
 def plain_name(node: Node) -> str | None:
-    """The column name of a select list entry that is a plain column reference, else None."""
+    """The column name of a select list entry that is a simple column reference, else None."""
     fields = node["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [])
     return fields[-1]["String"]["sval"] if fields and all("String" in field for field in fields) else None
 
 
 def sources(view: View, below: Table | View) -> dict[str, str]:
-    """Map each view column that is a plain column of the underlying relation to its name there."""
+    """Map each view column that is a simple column reference to that column's name in the underlying relation."""
     select, own = select_of(view), [column.name for column in shown_columns(below)]
     known = dict(zip(source_names(select, below)[1], own, strict=True))
     pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)

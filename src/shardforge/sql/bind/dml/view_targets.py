@@ -112,7 +112,7 @@ class ChangeTarget:
         return with_view_defaults(self.views[::-1], self.table)
 
     def assigned(self) -> Table:
-        """`named` as SET uses it: DEFAULT means only the default of the outermost view."""
+        """`named`, with the defaults that `SET column = DEFAULT` uses. For a view, only the outermost view's count."""
         if not self.views:
             return self.named
         pairs = zip(self.named.columns, self.views[-1].columns, strict=True)
@@ -126,7 +126,7 @@ class ChangeTarget:
         return assignments
 
     def shown(self, scope: Scope, row: NamespaceEntry) -> NamespaceEntry:
-        """A row of the table as the statement sees it."""
+        """A row of the table with the columns and names that the statement sees: the outermost view's, if any."""
         for view, below in self._levels():
             row, _ = _through(scope, view, below, row)
         return known_row(scope.shared.definition, self.views[-1] if self.views else self.table, row)
@@ -182,7 +182,7 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
     needs.relation(found.id, right)
     if isinstance(found, View):
         require_unrestricted(scope, found)
-    stored = scope.shared.env.defines  # a definition's target is resolved when it runs
+    stored = scope.shared.env.defines  # a rule or routine body reaches the underlying table only when it runs
     while isinstance(relation, View) and not stored and not relation.fires_instead(_EVENTS[verb]):
         views.insert(0, with_domain_defaults(scope.shared.catalog, relation))
         relation = written_below(scope.shared.catalog, relation, verb)
@@ -202,9 +202,9 @@ def through_views(relation: Table | View, views: Sequence[View], alias: str) -> 
 
 
 def _renamed(view: View, below: Table | View, named: Table) -> Table:
-    """`named` with the view's columns.
+    """A copy of the table `named` that has the view's name and columns.
 
-    Those that are columns of the table keep their ids, the others get `NOT_STORED`.
+    A view column that is a column of the table keeps that column's id. A computed one gets `NOT_STORED`.
     """
     known, plain = {column.name: column for column in shown_columns(named)}, sources(view, below)
     columns = []

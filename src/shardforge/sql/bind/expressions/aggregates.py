@@ -68,7 +68,7 @@ def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], r
 def make_aggregate(
     scope: Scope, node: Node, found: FunctionCandidate, arguments: Arguments, location: int
 ) -> AggregateCall:
-    """Build the call node, for use as a plain aggregate or as a window function."""
+    """Build the call node, for use as an ordinary aggregate or as a window function."""
     row = found.row
     name = row.proname
     kind = "n" if row.oid >= FIRST_USER_OID else pgdata.aggregates()[row.oid].aggkind
@@ -88,13 +88,13 @@ def make_aggregate(
 
 
 def bind_order(scope: Scope, items: list[Node], args: Iterable[Expression], arguments: Arguments) -> Iterable[SortKey]:
-    """ORDER BY inside an aggregate: expressions only, no positions."""
+    """Bind ORDER BY inside an aggregate call. Its items are expressions, never column numbers."""
     given = dict(zip(map(id, arguments.values), args, strict=False))
     for item in items:
         sort = item["SortBy"]
         location = location_of(sort["node"])
         bound = bind(scope, sort["node"])
-        # The same expression as an argument: order by what was passed, as PostgreSQL does.
+        # If the sort key is also an argument, order by the coerced argument, as PostgreSQL does.
         argument = next((v for v in arguments.values if same(v, bound)), None)
         if argument is not None and id(argument) in given:
             bound = given[id(argument)]
@@ -123,7 +123,7 @@ def _check_distinct(
 
 
 def bind_filter(scope: Scope, node: Node) -> Expression | None:
-    """FILTER (WHERE ...)"""
+    """Bind a call's FILTER (WHERE ...) condition. Returns None if it has no FILTER."""
     condition = node.get("agg_filter")
     return None if condition is None else bind_condition(scope, condition, "filter", "FILTER")
 

@@ -81,7 +81,7 @@ def bind_arguments(scope: Scope, node: Node) -> Arguments:
             raise scope.shared.error("positional argument cannot follow named argument", "42601", location_of(item))
         value = bind(scope, item)
         if value.type == oids.VOID and isinstance(value, Param) and named is None:
-            continue  # JDBC sends such a parameter for each OUT parameter
+            continue  # the JDBC driver sends a void parameter for each OUT parameter
         values.append(value)
         locations.append(location_of(item))
     return Arguments(values, locations, tuple(names), bool(node.get("func_variadic")))
@@ -303,7 +303,7 @@ def refuse_aggregate_clauses(scope: Scope, node: Node, allowed: Collection[str] 
 
 
 def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, location: int | None) -> Call:
-    """A call of a plain function."""
+    """Build a call of an ordinary function, as opposed to an aggregate or a window function."""
     row = found.row
     if row.oid < FIRST_USER_OID:
         require_implementation(scope.shared, row, location)
@@ -336,7 +336,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
 def complete_arguments(
     scope: Scope, found: FunctionCandidate, arguments: Arguments, location: int | None
 ) -> tuple[tuple[Expression, ...], int]:
-    """(arguments as the function declares them, result type)"""
+    """Reorder and coerce the arguments, add defaults and collect VARIADIC ones. Returns (arguments, result type)."""
     row = found.row
     values, sites = _in_order(scope, found, arguments)
     declared = found.types if found.spread else row.proargtypes

@@ -134,7 +134,7 @@ def require_implementation(shared: Shared, row: pgdata.ProcRow, location: int | 
     """Raise 0A000 if the function is not implemented. Require EXECUTE if it belongs to an extension."""
     if row.oid in pgdata.EXTENSION_OIDS:
         shared.env.needs.routine(row.oid)
-    if classifies(row.oid, row.prosrc):  # recorded here because every call comes through here
+    if classifies(row.oid, row.prosrc):  # recorded here because every built-in call passes this check
         shared.classifies = True
     if row.oid in _implemented:
         return

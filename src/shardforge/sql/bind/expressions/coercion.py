@@ -32,7 +32,7 @@ class Pathway(NamedTuple):
     kind: str
     function: int = 0
     is_binary: bool = False
-    """Whether PostgreSQL converts without a function."""
+    """Whether PostgreSQL converts without a function. ShardForge may still need one, as between int4 and oid."""
 
 
 NONE = Pathway("none")
@@ -57,7 +57,7 @@ BY_TEXT = Pathway("io")
 ARRAY = Pathway("array")
 
 _TO_MULTIRANGE = 4281
-"""int4multirange(int4range). Every multirange type has an equivalent function."""
+"""The pg_proc oid of int4multirange(int4range). It is used for the cast of any user-defined range to its multirange."""
 CONTEXTS = {"i": Coercion.IMPLICIT, "a": Coercion.ASSIGNMENT, "e": Coercion.EXPLICIT}
 
 
@@ -86,7 +86,10 @@ def part_of(oid: int) -> int:
 
 
 def is_sub_array(oid: int) -> bool:
-    """Whether an array of such values is multidimensional. It is not for int2vector, which has an array type."""
+    """Whether `ARRAY[x, y]` over values of this type is multidimensional.
+
+    That holds for array types, except those like int2vector that have an array type of their own.
+    """
     return bool(element_of(oid)) and not array_type_of(oid)
 
 

@@ -1,11 +1,13 @@
 """Inserts a `CollationKey` wherever a bound tree depends on the sort order of strings. PURE.
 
 The binder initially assumes that strings sort bytewise. If the database or any string in the statement has another
-collation, `ordered` then rewrites the whole tree. Later stages compare the keys, and are unaware of collations.
+collation, `ordered` then rewrites the whole tree: for example, `a < b` becomes a bytea comparison of the sort keys of
+`a` and `b`. A sort key is a value whose native order matches that of its string under the collation. The planner and
+executor compare the keys, and are unaware of collations.
 
-An order identifies how strings are compared, and "" means bytewise. A sort key is a value whose native order matches
-that of its string under the collation. The rewrite has two steps: `Derivation` finds the collation of each expression,
-and `_Ordering` wraps the operands of comparisons and sorts in keys, and switches to the functions that compare keys.
+The rewrite has two steps. `Derivation` finds the collation of each expression. `_Ordering` then wraps the operands of
+comparisons and sorts in keys, and switches to the functions that compare keys. An *order* (`Order`) is a string that
+identifies how strings are compared, and "" means bytewise.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ _EXTREMES: Final = frozenset(
     f"{kind}_{end}" for kind in ("text", "bpchar", "citext", "array", "record") for end in ("larger", "smaller")
 )
 _CASES: Final = ("lower", "upper", "initcap", "casefold")
-_BYTEA_EQUAL: Final = 1948
+_BYTEA_EQUAL: Final = 1948  # the pg_proc oid of byteaeq
 _DECIDING: Final = frozenset(
     (tree.Call, tree.SortKey, tree.RowCompare, tree.ScalarArrayOp, tree.MinMax, tree.AggregateCall)
 )
@@ -244,7 +246,8 @@ class _Ordering:
 def _with_ascii_path(node: Any) -> Change | None:
     """The rewrite that makes a jsonpath's like_regex use ASCII character classes, or None. Raises: 0A000.
 
-    It is needed if the default collation has those classes, because like_regex always uses the default collation.
+    It is needed if the default collation has ASCII character classes, because like_regex always uses the default
+    collation.
     """
     match node:
         case JsonQuery() | JsonRows() | JsonColumn() if node.path is not None:

@@ -127,7 +127,10 @@ def _bare(scope: Scope, name: str, location: int) -> Expression:
 
 
 def _or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
-    """Resolve a name in a routine's body to the column or to the variable. Raises 42702."""
+    """In a routine's body, choose between `column`, which the name may have resolved to, and a variable of that name.
+
+    Raises: 42702 if both exist and neither is preferred.
+    """
     variables = scope.shared.variables
     if variables is None or (column is not None and variables.preferred == "column"):
         return column

@@ -67,7 +67,7 @@ def _read(shared: Shared, text: str | None, target: int, typmod: int, *, is_part
         return Const(Array(values, texts.dims, texts.lower), target)
     if target in REG_TYPES:
         return Const(_object(shared, text, target, is_part=is_part), target)
-    if oids.XML in (target, element) and shared.is_stored:  # it was accepted under its author's xmloption
+    if oids.XML in (target, element) and shared.is_stored:  # it was valid under the xmloption at creation
         return Const(input_function(target, STORED_TEXT)(text), target)
     if not (has_bindings and _may_change(target)):
         return Const(input_function(target, shared.env.settings, typmod)(text), target)
@@ -112,7 +112,7 @@ def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
 
 
 def _row(shared: Shared, text: str, row: RowType) -> Expression:
-    """Parse a composite literal field by field, so that stored text tracks renames of names and labels in it."""
+    """Parse a composite literal field by field, so that a definition records each enum label or object name in it."""
     fields, count = parse_record(text), len(shared.definition.columns(row))
     fields = [] if fields == [None] and not count else fields
     check_count(text, len(fields), count)

@@ -1,6 +1,7 @@
 """Infers the domain of an expression, for the few functions and statements that need it.
 
-Bound expressions carry only the base type, so the domain is derived afterwards from the value's origin.
+Bound expressions carry only the base type, but `pg_typeof(x)` and the columns of a view must report the domain. So
+`Domains` derives it afterwards, by tracing the value back to a column, a cast, a parameter or a function's result.
 
 A domain is identified by its oid, and 0 means none. The oid is even, and the next oid is the domain's array type.
 
@@ -51,7 +52,7 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
         return call
     if call.name in POPULATING:
         return replace(call, args=(*call.args, Const(domain, oids.REGTYPE)))
-    evaluated = tree.NullTest(call, negated=True)  # the argument may fail, or have effects
+    evaluated = tree.NullTest(call, negated=True)  # still evaluate the argument: it may fail or have effects
     return tree.Case(((evaluated, Const(domain, oids.REGTYPE)),), None, oids.REGTYPE)
 
 
@@ -282,7 +283,7 @@ class Domains:
             found = level.own.get(column)
             if found is None:
                 continue
-            # A new table is not in the catalog.
+            # Prefer the item's own descriptor, because a table that is being created is not in the catalog yet.
             table = found.item.table or self._shared.catalog.relation_by_id(found.table)
             if not isinstance(found.item, TableItem | VirtualItem) and found.item.table is None:
                 self.note(walk.nodes(found.item.build()))

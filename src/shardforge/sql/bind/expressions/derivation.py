@@ -44,7 +44,7 @@ from shardforge.sql.types.registry import format_type
 _EXPRESSIONS: Final = frozenset(EXPRESSIONS)
 _MERGING: Final = (tree.Call, tree.AggregateCall, tree.ScalarArrayOp, tree.Case, tree.Coalesce, tree.ArrayExpr)
 """Expressions whose arguments must agree on one collation."""
-_CTYPES_SINCE: Final = 7
+_CTYPES_SINCE: Final = 7  # the first database revision for which `Derivation.knows_ctypes` is true
 _ROWS: Final = (oids.RECORD, oids.RECORD_ARRAY)
 
 
@@ -107,7 +107,10 @@ class Derivation:
         self._older: dict[tuple[ColumnId, str], str] = {}
         """Maps (column, nondeterministic order) to the variant that its index was built with under an older library."""
         self._spread: list[tree.Scan] = []
-        """Scans whose partitions are not in `_older` yet. They are loaded only for a nondeterministic comparison."""
+        """Scans of partitioned tables whose partitions are not in `_older` yet.
+
+        The partitions are examined only when a comparison has a nondeterministic collation.
+        """
         self._nodes = list(nodes)
         self._domains: Domains | None = None
         merged: set[int] = set()
@@ -125,7 +128,10 @@ class Derivation:
                 self._note_columns(node)
 
     def _note_older(self, scan: tree.Scan, table: Table) -> None:
-        """Record the orders from older library versions in a scan's table, or in one of its partitions."""
+        """Add to `_older` the orders that `table` recorded under an older collation library.
+
+        `table` is the scan's table or one of its partitions.
+        """
         for attnum, order in older_orders(table):
             attnums = attnums_by_name(scan.table, table) if scan.spread else {attnum: attnum}
             columns = [one for one, own in scan.columns if attnums.get(own) == attnum]
@@ -185,9 +191,7 @@ class Derivation:
         return len(found.names) > 1 and any(map(self._order_of, found.names))
 
     def _as_indexed(self, order: str, texts: Sequence[Expression]) -> str:
-        """Return `order`, or its older variant if the strings come from a column whose index was built with that
-        variant.
-        """
+        """Return `order`, or its variant from an older library if the strings' column was indexed with that variant."""
         if self._spread and order and not is_deterministic(order):
             self._note_partitions()
         if not self._older:
@@ -207,9 +211,7 @@ class Derivation:
     # ---- names -----------------------------------------------------------------------------------
 
     def of_arguments(self, arguments: Iterable[Expression]) -> str:
-        """The collation that a function derives from its arguments; "" if indeterminate or equivalent to the
-        default.
-        """
+        """The collation that a function derives from its arguments; "" if indeterminate or the same as the default."""
         found = _merged(map(self._of, arguments))
         if found.strength is _Strength.CLAUSE:
             return next(iter(found.passed_on().names), "")

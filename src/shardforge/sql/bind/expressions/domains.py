@@ -1,9 +1,10 @@
 """Binds conversions to domains. A domain value is a value of the base type, checked against the constraints.
 
-A domain's oid is even, and the next oid is its array type. The same holds for composite types.
+A domain's oid is even, and the next oid is its array type. The same holds for composite types. For a domain over
+another domain, the base domain's constraints are checked first, as in PostgreSQL.
 
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_to_domain), utils/cache/typcache.c
-(load_domaintype_info). As there, a base domain's constraints are checked first.
+(load_domaintype_info).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Converts a long IN list (`parse.literal_rows`) into one constant array, without an expression per member.
 
-Unusual cases return None, such as a literal that is invalid for its type, or a type that has no array type. The
-literals are then bound one by one.
+In unusual cases, such as a literal that is invalid for its type or a type that has no array type, `member_array`
+returns None. The caller then binds the literals one by one.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ def _stored_enum(scope: Scope, name: Node, expression: Expression, target: int) 
 
 # ---------------------------------------------------------------- SQL's own values
 
-_NOW, _DATE_OF, _TIMESTAMP_OF, _TIMETZ_OF, _TIME_OF = 1299, 1178, 2027, 1388, 2019
+_NOW, _DATE_OF, _TIMESTAMP_OF, _TIMETZ_OF, _TIME_OF = 1299, 1178, 2027, 1388, 2019  # pg_proc oids
 
 
 def _call(function: int, *args: Expression) -> Callable[[Scope], Call]:
@@ -168,7 +168,7 @@ def _bind_value_function(scope: Scope, node: Node) -> Expression:
     base = name.removesuffix("_N")
     made = _VALUES[base](scope)
     if base != name:
-        return coerce_typmod(made, min(node.get("typmod", 0), 6), EXPLICIT, scope)  # the parser omits a 0
+        return coerce_typmod(made, min(node.get("typmod", 0), 6), EXPLICIT, scope)  # the parse tree omits a typmod of 0
     return made
 
 

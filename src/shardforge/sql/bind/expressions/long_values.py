@@ -1,12 +1,13 @@
-"""Binds a long VALUES list (`parse.long_values`) with one expression per form instead of one per cell.
+"""Binds a long VALUES list (`parse.long_values`) without building an expression for each of its cells.
 
-A form is a group of cells in one column that have the same kind of literal and the same cast. The cell values become a
-single constant, or a single parameter if other lists share the plan. Anything invalid or unusual returns None. The rows
-are then parsed and bound one by one, which reports errors and their positions as PostgreSQL does.
+Cells are grouped into *forms*: the cells of one column that have the same kind of literal and the same cast. For
+example, `(1, 'a'::text), (2, 'b'::text), ...` has two forms, however many rows it has. `_Binding` binds one example of
+each form to an expression over a placeholder, and coerces it to its column's type. `CellReader` then parses the cells'
+literals. The values become a single constant, or a single parameter if other lists share the plan. The result is a scan
+of `ListedRows`, which evaluates each cell's expression on its value at run time.
 
-`_Binding` binds one example of each form to an expression over a placeholder, and coerces it to its column's type.
-`CellReader` then parses the cells' literals. The result is a scan of `ListedRows`, which applies each cell's form to
-its value at run time.
+If anything is invalid or unusual, the functions here return None. The caller then parses and binds the rows one by one,
+which reports errors and their positions as PostgreSQL does.
 """
 
 from __future__ import annotations
@@ -303,9 +304,7 @@ def _input(step: _Step) -> tuple[int, int] | None:
 
 
 def _needs_its_row(node: Any) -> bool:
-    """Whether a node in a cell's expression prevents the cell from being computed ahead of the statement's
-    other work.
-    """
+    """Whether a node prevents its cell from being evaluated before the rest of the statement runs."""
     if isinstance(node, Call):
         return node.retset or (node.volatile == "v" and node.proc >= FIRST_USER_OID)
     return isinstance(node, (Subquery, ColumnRef, Collated))

@@ -1,10 +1,12 @@
 """Rewrites expressions for nondeterministic collations, under which different strings can be equal. PURE.
 
-Wherever equality matters, strings are replaced by their sort keys, including inside arrays and rows. Substring and
-pattern searches are rejected as in PostgreSQL 15, except for LIKE. Nodes that need no equality need no collation.
+For example, 'a' equals 'A' under a case-insensitive collation. So wherever equality matters, as in `=`, GROUP BY and
+DISTINCT, strings are replaced by their sort keys, including inside arrays and rows. Equal strings have identical keys.
+Substring and pattern searches are rejected as in PostgreSQL 15, except for LIKE. A node that does not test equality is
+left unchanged, and needs no collation.
 
-The collation pass (`collation.ordered`) calls `change_of` for each node. An order identifies how strings are compared,
-and "" means bytewise.
+The collation pass (`collation.ordered`) calls `change_of` for each node. An *order* (`Order`) identifies how strings
+are compared, and "" means bytewise.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression, keyed
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import BYTEA_ARRAY, Order, key_type
 
-_ANY_VALUE: Final = 6291
+_ANY_VALUE: Final = 6291  # the pg_proc oid of any_value
 _OF_TEXTS: Final = ("text{}", "bpchar{}", "name{}", "name{}text", "text{}name")
 _OF_PARTS: Final = (
     *(f"{kind}_{sign}" for kind in ("array", "record") for sign in ("eq", "ne")),
@@ -135,7 +137,10 @@ def _like(call: tree.Call, order: Order, *, negated: bool) -> Expression:
 
 
 def _characters(call: tree.Call, equality: Equality) -> Change | None:
-    """Rewrite a split into single characters. It needs no search, only a comparison with the null string."""
+    """Rewrite `string_to_array(text, NULL, null_string)`, which splits a string into its characters.
+
+    That needs no substring search, only a comparison of each character with `null_string`.
+    """
     order = equality(call.args) if call.args[2:] else ""
     if not order:
         return None

@@ -143,7 +143,7 @@ def make_operator(
     *,
     is_implied: bool = False,
 ) -> Call:
-    """left op right, or op right."""
+    """Resolve and bind `left op right`, or the prefix operator `op right` if `left` is None."""
     if left is not None and (left.type == oids.XID or right.type == oids.XID):
         left, right = _transaction(left), _transaction(right)
 
@@ -263,7 +263,7 @@ def compare_rows(
     right: Sequence[Expression],
     location: int | None,
 ) -> Expression:
-    """(a, b) op (c, d), column by column."""
+    """Bind the row comparison `(a, b) op (c, d)`, resolving the operator for each pair of columns."""
     if len(left) != len(right):
         raise scope.shared.error("unequal number of entries in row expressions", "42601", location)
     if not left:
@@ -313,7 +313,7 @@ def make_array_operator(
     use_or: bool,
     location: int | None,
 ) -> Expression:
-    """left op ANY|ALL (array)"""
+    """Bind `left op ANY (array)` if `use_or`, else `left op ALL (array)`."""
     word = "ANY" if use_or else "ALL"
     if array.type == oids.UNKNOWN:
         element = oids.UNKNOWN
@@ -424,7 +424,7 @@ def _in_array(
     use_or: bool,
     location: int | None,
 ) -> Expression | None:
-    """The list as one array, when its members and the left side have a common type."""
+    """Bind an IN list as a comparison with one array. None if the members and `left` have no usable common type."""
     common = common_type([left.type, *(e.type for e, _ in items)])
     if not isinstance(common, int) or common == oids.RECORD:
         return None

@@ -1,8 +1,9 @@
 """Rejects a call for which PostgreSQL would choose a different function or operator.
 
-ShardForge resolves calls, and stored definitions recall them, using base types and built-in casts. PostgreSQL also
-considers domains and user-defined implicit casts. When either is involved, this module computes PostgreSQL's choice and
-compares it with ours.
+ShardForge chooses among overloads by base types and built-in casts only, both for new calls and for calls in stored
+definitions such as views. PostgreSQL also considers domains and user-defined implicit casts. When either is involved,
+this module computes PostgreSQL's choice. If it differs, the call fails with 0A000 instead of silently running another
+function.
 
 Source: PostgreSQL 15, src/backend/parser/parse_func.c (func_get_detail), parse_oper.c (binary_oper_exact).
 """
@@ -73,7 +74,9 @@ def checked_operator(
 ) -> pgdata.OperatorRow:
     """Return `found`, or PostgreSQL's choice if `found` is a domain's operator that PostgreSQL would skip.
 
-    The last of the `actual` types can be the element type of its operand. Without `operands`, no operand has a domain.
+    `actual` holds the operands' base types. For `op ANY (array)`, its last item is the array's element type. If
+    `operands` is empty, no operand is assumed to have a domain.
+
     Raises: 0A000 if PostgreSQL would choose a different operator for any other reason.
     """
     catalog = _catalog_of_new_text(scope)

@@ -1,8 +1,11 @@
 """Resolves a call to an operator or function, by its name and its arguments' types. PURE.
 
-Works on oids alone, over the full contents of pg_operator and pg_proc; results are cached for PostgreSQL's own
-types. Source: PostgreSQL 15, chapter 10; src/backend/parser/parse_oper.c (oper, oper_select_candidate),
-parse_func.c (func_select_candidate, func_get_detail), src/backend/catalog/namespace.c (FuncnameGetCandidates).
+As in PostgreSQL, an exact match wins. Otherwise `select_candidate` ranks the overloads that accept the arguments
+through implicit casts. The module works only on type oids and on rows of pg_operator and pg_proc. Lookups among
+built-in objects are cached. A `sources` argument names where they can come from: core PostgreSQL, or extensions.
+
+Source: PostgreSQL 15, chapter 10; src/backend/parser/parse_oper.c (oper, oper_select_candidate), parse_func.c
+(func_select_candidate, func_get_detail), src/backend/catalog/namespace.c (FuncnameGetCandidates).
 """
 
 from __future__ import annotations
@@ -246,7 +249,7 @@ def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> Functio
 
 
 def deduplicated(candidates: list[FunctionCandidate]) -> list[FunctionCandidate]:
-    """Among candidates with equal argument types, prefer the non-variadic one. Otherwise set `has_twin`."""
+    """Keep one candidate per list of argument types. A non-variadic function wins, and a tie sets `has_twin`."""
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for candidate in candidates:
         other = by_types.get(candidate.types)

@@ -102,7 +102,7 @@ def _test(scope: Scope, names: Sequence[str], left: list[Expression], query: Que
 
 
 def compare_with_row(scope: Scope, names: Sequence[str], items: list[Node], node: Node, location: int) -> Expression:
-    """(a, b) op (SELECT x, y)"""
+    """Bind the comparison of a row with a single-row subquery: `(a, b) op (SELECT x, y)`."""
     left = bind_row_items(scope, items)
     query, child = _query(scope, node)
     test = _test(scope, names, left, query, location)

@@ -25,12 +25,12 @@ from shardforge.sql.types.array import MAX_DIMENSIONS, too_many_dimensions
 
 _HSTORE_TEXT: Final = 14306
 """pg_proc's oid of fetchval(hstore, text)."""
-_INT4_PLUS, _NAME_TEXT, _SUBSTR, _TEXT_CHAR = 177, 406, 877, 944
+_INT4_PLUS, _NAME_TEXT, _SUBSTR, _TEXT_CHAR = 177, 406, 877, 944  # pg_proc oids
 _Pair = tuple[Expression | None, Expression | None]
 
 
 def subscript(scope: Scope, base: Expression, steps: list[Node], location: int | None) -> Expression:
-    """base[i][j:k]..."""
+    """Bind the subscripts and slices `steps` applied to `base`, as in `base[i][j:k]`."""
     if base.type == oids.JSONB:
         return Subscript(base, bind_keys(scope, steps), False, oids.JSONB)
     if base.type == oids.HSTORE and len(steps) == 1 and not steps[0].get("is_slice"):
@@ -70,7 +70,7 @@ def _letter(scope: Scope, name: Expression, steps: list[Node], location: int | N
 
 
 def bind_steps(scope: Scope, steps: list[Node]) -> tuple[_Pair, ...]:
-    """The bounds of each step, as integers; in a slice, a plain index i means 1:i."""
+    """The (lower, upper) integer bounds of each subscript. If any is a slice, a single index `i` means `1:i`."""
     is_slice = any(step.get("is_slice") for step in steps)
     pairs: list[_Pair] = []
     for step in steps:

@@ -84,7 +84,7 @@ def bind_from(scope: Scope, items: list[Node], first: RangeItem | None = None) -
 
 
 def cross(left: RangeItem, right: RangeItem) -> JoinItem:
-    """left CROSS JOIN right"""
+    """The FROM item for `left CROSS JOIN right`."""
     return JoinItem(None, left, right, _finisher("cross", None, right))
 
 
@@ -211,7 +211,7 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
         if stored is not None:
             return TableItem(stored.pages, alias)
         return VirtualItem(found, alias)
-    if not node.get("written"):  # a rewritten statement's target needs SELECT only on the columns it reads
+    if not node.get("written"):  # the target of a statement that rules rewrote needs SELECT only on the columns read
         needs.relation(found.id, "r")
     if isinstance(found, Table):
         if found.query is not None:
@@ -500,7 +500,7 @@ def _using(
     right: list[RangeColumn],
     merged: list[RangeColumn],
 ) -> Expression | None:
-    """The join condition of USING; `merged` gets the merged columns."""
+    """Build the join condition of USING, and append the merged columns to `merged`."""
     tests: list[Expression] = []
     seen: set[str] = set()
     for name in names:

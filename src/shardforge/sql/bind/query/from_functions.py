@@ -46,7 +46,7 @@ _COLUMNS_MAX = 1664
 
 
 def bind_range_function(scope: Scope, node: Node) -> RangeItem:
-    """A RangeFunction node."""
+    """Bind a RangeFunction node: a function call or a ROWS FROM list in FROM."""
     pairs = [expanded for item in node["functions"] for expanded in _expanded(item["List"]["items"])]
     alias_node = node.get("alias")
     alias = None if alias_node is None else alias_node["aliasname"]
@@ -107,8 +107,9 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
 def _declared(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
     """Annotate a `record` expression with the fields and domains that a column definition list declares.
 
-    A NULL from a user-defined function might already have its domain. Only the function's body can know that, so the
-    body checks those NULLs.
+    A NULL is exempt from a domain's constraints if it already has that domain (`domain_nulls`). For a user-defined
+    function's result, only the body knows whether it does. So the checks added here pass NULLs, and the body checks
+    them.
     """
     is_own = isinstance(record, Call) and record.proc >= FIRST_USER_OID
     domains = tuple(written_type(scope.shared, one["ColumnDef"]["typeName"]).domain for one in definitions)

@@ -1,6 +1,7 @@
-"""Defines the kinds of FROM items.
+"""Defines the kinds of FROM items: tables, catalog tables, subqueries, WITH queries, functions and joins.
 
-Each item provides columns to the namespace, and builds its relation once it is known which columns are used.
+An item is used in two steps. While the query's clauses are bound, it provides the columns that names resolve to.
+Afterwards `build` creates its node of the bound tree. By then the used columns are known, so a scan returns only those.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from shardforge.sql.bind.scope import Node, Scope
 def bind_group_clause(
     scope: Scope, items: list[Node], targets: list[Target], keys: Keys, distinct: bool
 ) -> list[Set] | None:
-    """Fill `keys` and return the grouping sets, or None for a plain GROUP BY."""
+    """Fill `keys` and return the grouping sets. Returns None if there is no ROLLUP, CUBE or GROUPING SETS."""
     parts: list[list[Set]] = []
     plain = True
     for item in items:
@@ -35,7 +35,7 @@ def bind_group_clause(
 
 
 def _offsets(scope: Scope, node: Node, targets: list[Target], keys: Keys) -> list[int]:
-    """The key offsets of one plain item. A parenthesized list is flattened."""
+    """The offsets in `keys` of a GROUP BY item that is not a grouping set. A parenthesized list is flattened."""
     if "RowExpr" in node and node["RowExpr"].get("row_format") == "COERCE_IMPLICIT_CAST":
         return [offset for item in node["RowExpr"].get("args", []) for offset in _offsets(scope, item, targets, keys)]
     target = find_target(scope, node, list(targets), "group")

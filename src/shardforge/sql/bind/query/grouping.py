@@ -73,12 +73,12 @@ Set = tuple[int, ...]
 
 
 def rollup(parts: list[Set]) -> list[Set]:
-    """ROLLUP (a, b): (a, b), (a), ()"""
+    """The grouping sets of ROLLUP. For example, ROLLUP (a, b) gives (a, b), (a) and ()."""
     return [tuple(itertools.chain(*parts[:n])) for n in range(len(parts), -1, -1)]
 
 
 def cube(parts: list[Set]) -> list[Set]:
-    """CUBE (a, b): every subset."""
+    """The grouping sets of CUBE, which are all subsets of `parts`."""
     found = []
     for mask in range(2 ** len(parts) - 1, -1, -1):
         chosen = [part for i, part in enumerate(parts) if mask & (1 << (len(parts) - 1 - i))]
@@ -112,10 +112,10 @@ class Regrouping:
         self._kept = scope.window_columns() | scope.aggregates.keys() | scope.grouping.keys()
         self._depth = 0
         self._detail = ""
-        """The detail that is added to an error about a column."""
+        """The DETAIL of the error for an ungrouped column."""
 
     def _common_keys(self) -> set[ColumnId]:
-        """Plain columns that are in every grouping set."""
+        """The keys that are simple column references and occur in every grouping set."""
         offsets = set(range(len(self.keys))).intersection(*(self.sets or ()))
         keys = (self.keys[offset][1] for offset in offsets)
         return {key.column for key in keys if isinstance(key, ColumnRef)}

@@ -1,6 +1,6 @@
 """Binds TABLESAMPLE as a filter on a table's rows that precedes all other conditions.
 
-SYSTEM_ROWS instead takes the first rows in a random order.
+BERNOULLI and SYSTEM both decide row by row. SYSTEM_ROWS(n) instead sorts the rows randomly and takes the first n.
 
 Source: PostgreSQL 15, src/backend/parser/parse_clause.c (transformRangeTableSample).
 """
@@ -28,7 +28,7 @@ Its argument is the percentage to sample. For SYSTEM_ROWS it is the row count, w
 """
 _DRAWN_AGAIN: Final = 3314
 """The oid of system(internal), reused for REPEATABLE. Its arguments are the percentage, the ctid and the seed."""
-_RANDOM: Final = 1598
+_RANDOM: Final = 1598  # the pg_proc oid of random()
 
 
 def sample(scope: Scope, item: RangeItem, node: Node) -> None:

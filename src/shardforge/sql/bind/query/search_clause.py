@@ -81,7 +81,7 @@ def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _A
     def marked(condition: Node) -> Node:
         return {"CaseExpr": {"args": [{"CaseWhen": {"expr": condition, "result": value}}], "defresult": default}}
 
-    first = marked({"A_Const": {"boolval": {}}})  # the default, in the common type of both marks
+    first = marked({"A_Const": {"boolval": {}}})  # CASE WHEN false: the default, cast to the common type of both marks
     return _Added("cycle mark", mark, first, marked(met)), _path("cycle path", path, columns)
 
 

@@ -1,6 +1,11 @@
-"""Binds the clauses of a SELECT in PostgreSQL's order, then assembles them into this tree of relations:
+"""Binds the clauses of a SELECT in PostgreSQL's order, then assembles them into a tree of relations.
+
+The tree has these nodes, from its root on the left to its leaves on the right:
 
     WITH > LIMIT > lock > sort > DISTINCT > select list > windows > HAVING > grouping > WHERE > FROM
+
+`bind_simple` binds the clauses and `finish` builds the tree. Between the two steps, an enclosing UNION or INSERT can
+give the select list's untyped literals the types that it needs.
 
 Source: PostgreSQL 15, src/backend/parser/analyze.c (transformSelectStmt, transformValuesClause).
 """
@@ -277,7 +282,7 @@ def _site(items: list[Node], offset: int, width: int) -> int | None:
 
 
 def bind_rows(scope: Scope, lists: list[Node]) -> list[list[Expression]]:
-    """The rows of VALUES, each with its own types."""
+    """Bind the rows of VALUES, without coercing their columns to common types."""
     before, scope.clause = scope.clause, "values"
     rows: list[list[Expression]] = []
     for each in lists:
@@ -326,7 +331,7 @@ def _regroup(select: Select) -> Regrouping:
     scope = select.scope
     regrouping = Regrouping(scope, select.keys.expressions, select.sets)
     for target in select.targets:
-        _note_origin(scope, target)  # regrouping replaces the column reference
+        _note_origin(scope, target)  # must come first, because regrouping replaces the column reference
         target.written, target.expression = target.expression, regrouping.target(target)
     if select.having is not None:
         select.having = regrouping.apply(select.having)

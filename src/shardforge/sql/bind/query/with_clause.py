@@ -157,7 +157,10 @@ def _mentions(node: Any, name: str) -> bool:
 
 
 def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, str]]:
-    """Yield each reference to the enclosing WITH query `name`, with the construct that forbids recursion there."""
+    """Yield each reference to the enclosing WITH query `name`, with a second value, `within`.
+
+    `within` names the surrounding construct that forbids a recursive reference, such as "a subquery", or is "".
+    """
     if isinstance(node, list):
         for item in node:
             yield from _references(item, name, within)
@@ -166,7 +169,8 @@ def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, 
     if "withClause" in node:
         own = [item["CommonTableExpr"] for item in node["withClause"]["ctes"]]
         at = next((n for n, item in enumerate(own) if item["ctename"] == name), None)
-        if at is not None:  # shadowed; without RECURSIVE, only after the inner query
+        # An inner WITH query shadows the name. Without RECURSIVE, it does so only after its own body.
+        if at is not None:
             outside = [] if node["withClause"].get("recursive") else own[: at + 1]
             yield from _references([item["ctequery"] for item in outside], name, within)
             return

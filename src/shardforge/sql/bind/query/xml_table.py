@@ -18,7 +18,7 @@ from shardforge.sql.types.registry import format_type
 
 
 def bind_xml_table(scope: Scope, node: Node) -> XmlTable:
-    """A RangeTableFunc node."""
+    """Bind a RangeTableFunc node, which is how the parser represents XMLTABLE."""
     path, document = _operand(scope, node["rowexpr"], oids.TEXT), _operand(scope, node["docexpr"], oids.XML)
     columns: dict[str, XmlColumn] = {}
     for written in (item["RangeTableFuncCol"] for item in each(node["columns"])):

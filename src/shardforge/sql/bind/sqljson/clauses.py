@@ -22,12 +22,12 @@ from shardforge.sql.bind.typenames import WrittenType, written_type
 from shardforge.sql.types import oids
 
 DOCUMENTS: Final = (oids.JSON, oids.JSONB)
-_CONVERT_FROM, _CONVERT_TO = 1714, 1717
+_CONVERT_FROM, _CONVERT_TO = 1714, 1717  # pg_proc oids
 _UTF8: Final = Const("UTF8", oids.NAME)
 
 
 def is_serialized(oid: int) -> bool:
-    """Whether values of a type may hold the text of a document."""
+    """Whether values of a type can hold serialized JSON. That is true for bytea and the string types."""
     return oid == oids.BYTEA or category(oid) == "S"
 
 
@@ -79,7 +79,7 @@ def bind_member(scope: Scope, node: Node) -> Expression:
 
 
 def bind_document(scope: Scope, node: Node) -> Expression:
-    """Bind the context item of a path, as jsonb."""
+    """Bind the document to which a JSON path is applied (its context item), as jsonb."""
     value, words = _with_format(scope, node)
     made = _as_document(scope, value, words, oids.JSONB)
     if made is None:

@@ -67,7 +67,7 @@ def _aggregate(scope: Scope, node: Node, stem: str, args: list[Expression]) -> E
     def make(oid: int) -> Expression:
         name = ("pg_catalog", f"{type_name(scope, oid)}_{ending}")
         found = find_function(scope, name, arguments.types, arguments, location)
-        if found.row.proname == "json_object_agg":  # that name reports PostgreSQL 15's errors
+        if found.row.proname == "json_object_agg":  # under the old name, the aggregate reports PostgreSQL 15's errors
             found = replace(found, row=found.row._replace(proname="json_objectagg"))
         return (bind_window_call if "over" in call else bind_aggregate)(scope, call, found, arguments, location)
 

@@ -40,7 +40,7 @@ def _bind_query(scope: Scope, node: Node) -> Expression:
 
 
 def bind_path(scope: Scope, node: Node) -> Expression:
-    """An expression as a jsonpath. Raises: 42804."""
+    """Bind an expression and cast it to jsonpath. Raises: 42804."""
     value, location = bind(scope, node), location_of(node)
     path = coerce_to_target(scope, value, oids.JSONPATH, -1, EXPLICIT, location)
     if path is None:

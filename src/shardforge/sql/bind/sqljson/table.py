@@ -76,7 +76,7 @@ def _column(scope: Scope, node: Node) -> JsonColumn:
 
 
 def _function_of(column: Node, oid: int) -> str:
-    """The function whose rules a column follows."""
+    """The SQL/JSON function (JSON_EXISTS, JSON_VALUE or JSON_QUERY) whose rules a JSON_TABLE column follows."""
     if column["coltype"] == "JTC_EXISTS":
         return "JSON_EXISTS"
     clauses = (column["coltype"], column["wrapper"], column["quotes"])

@@ -1,4 +1,8 @@
-"""Defines the bound tree's DML nodes, with the expressions that they store, check, index and return."""
+"""Defines the bound tree's DML nodes, with the expressions that they store, check, index and return.
+
+A row is described by a map from attnums to column ids, such as `Insert.row`. An expression "over `row`" references
+those ids, and is evaluated on that row's values.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,7 @@ class Insert:
     tests: tuple[RowTest, ...] = ()
     """The row security tests of each new row, over `row`."""
     fills: bool = False
-    """Whether it populates a table created from its query. An outer join can then store NULL in any domain."""
+    """Whether it fills the table of CREATE TABLE AS or REFRESH. An outer join can then store NULL in any domain."""
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
     """By attnum, the parts of a new value that already have their domains, so that a NULL there is not rejected.
 
@@ -123,9 +127,7 @@ class Update:
     met: tuple[RowTest, ...] = ()
     """In a MERGE, the row security tests that each row must pass before it is updated, over `old`."""
     implied: frozenset[int] = frozenset()
-    """The columns of `assignments` that the statement does not set, but a trigger folded into it
-    (`routines/stamps.py`).
-    """
+    """The attnums in `assignments` that come from a trigger inlined into the statement (`routines/stamps.py`)."""
     null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
     """Like `Insert.null_paths`, for the values of `assignments`."""
 

@@ -1,5 +1,8 @@
 """Defines the bound tree's expression nodes. Each has a type oid and a typmod.
 
+The numeric defaults of `type` are oids: 16 is boolean, 17 is bytea and 2249 is record. A field of type `Order`
+identifies how strings are compared under a collation, and "" means bytewise.
+
 Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 """
 
@@ -45,7 +48,7 @@ class Param:
 
 @tree_node
 class ColumnRef:
-    """A column produced by an input node, or free (correlated)."""
+    """A column produced by an input node, or by an enclosing query in a correlated subquery."""
 
     column: ColumnId
     type: int
@@ -54,10 +57,10 @@ class ColumnRef:
 
 @tree_node
 class Call(CachesFacts):
-    """A function, operator or function-cast: `proc` is its pg_proc oid. VARIADIC arguments are one array.
+    """A call of a function, an operator or a cast function. `proc` is its pg_proc oid.
 
-    `volatile` is pg_proc.provolatile ('i', 's', 'v'). `retset`: allowed only where a ProjectSet or
-    FunctionScan expands it.
+    VARIADIC arguments are passed as one array. `volatile` is pg_proc.provolatile ('i', 's', 'v'). A set-returning call
+    (`retset`) is allowed only where a ProjectSet or FunctionScan expands it.
     """
 
     proc: int
@@ -224,8 +227,10 @@ class DomainCast:
 
 @tree_node
 class FieldChecks:
-    """A composite value that must have fields of the types `fields`. Each of `checks` casts a field of `Placeholder`
-    to its domain."""
+    """Checks that a composite value's fields have the types in `fields`, and satisfy their domains.
+
+    Each of `checks` selects one field of a `Placeholder` for the value, and casts it to its domain.
+    """
 
     arg: Expression
     fields: tuple[int, ...]
@@ -268,7 +273,10 @@ def keyed(value: Expression, order: Order) -> Expression:
 
 @tree_node
 class CollatedCall:
-    """An immutable function call that depends on a collation. It is not a `Call`, so no index can match it as one."""
+    """An immutable function call that depends on a collation.
+
+    It is a separate class from `Call`, so that it never matches the same call without the collation in an index.
+    """
 
     name: str
     args: tuple[Expression, ...]
@@ -290,7 +298,7 @@ class BoolOp(CachesFacts):
 
 @tree_node
 class NullTest(CachesFacts):
-    """IS [NOT] NULL; on rows, PostgreSQL's all-null / all-not-null rule when `row`."""
+    """IS [NOT] NULL. If `row` is set, it tests whether all fields of a row are null (or all are not null)."""
 
     arg: Expression
     negated: bool
@@ -438,7 +446,10 @@ class ScalarArrayOp(CachesFacts):
 
 @tree_node
 class RowCompare(CachesFacts):
-    """(a, b) < (c, d): `op` is one of < <= > >=; pairs carry (less proc, equal proc)."""
+    """A row comparison such as `(a, b) < (c, d)`. `op` is <, <=, > or >=.
+
+    `procs` holds the oids of the less-than and equality functions for each pair of columns.
+    """
 
     op: str
     left: tuple[Expression, ...]

@@ -37,7 +37,10 @@ class Scan:
 
 @tree_node
 class Within:
-    """States that a scan is within partition `name` of `map`. `attnums` is the partition key (0 for an expression)."""
+    """Records that a scan reads only the partition whose oid is `name`, among the partitions of `map`.
+
+    `attnums` holds the partition key's columns in the scanned table, with 0 for an expression.
+    """
 
     map: PartitionMap
     name: int
@@ -125,9 +128,9 @@ class ProjectSet:
 
 @tree_node
 class Join(CachesNodes):
-    """kind 'inner' | 'left' | 'right' | 'full' | 'cross' | 'semi' | 'anti'.
+    """A join. `kind` is 'inner', 'left', 'right', 'full', 'cross', 'semi' or 'anti'.
 
-    `lateral`: the right side uses columns of the left.
+    `lateral` is set if the right side uses columns of the left.
     """
 
     kind: str
@@ -296,7 +299,7 @@ Relation = (
 
 @tree_node
 class OutputColumn:
-    """A column that the client sees. `table` and `attnum` are 0 when it is not a plain column."""
+    """A column that the client sees. `table` and `attnum` identify its source column, and are 0 if it is computed."""
 
     column: ColumnId
     name: str
