@@ -1,4 +1,9 @@
-"""Translates the aggregates of a bound query to DuckDB's SQL."""
+"""Translates the aggregates of a bound query to DuckDB's SQL, for queries that run on the columnar copy.
+
+The result must equal PostgreSQL's to the last digit. An exact average or variance is therefore returned as a `Ratio`, a
+dividend and a divisor that `answers` divides afterwards. An aggregate that cannot be reproduced raises UnfitError, and
+the row executor runs the query instead.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +87,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
             return Value(over(f"arg_{call.name}", f"{value.sql}, {key.sql}"))
         return Value(over(call.name), value.scale)
     if call.name in ("sum", "avg") and type_oid == oids.FLOAT8 and not distinct:
-        if window:  # DuckDB sums a frame in segments, not row by row
+        if window:  # DuckDB adds a frame in segments, which rounds differently
             raise UnfitError("a window that adds floats")
         scalars.computes = True
         return Value(f"finite({over(call.name)})")

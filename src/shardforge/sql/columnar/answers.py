@@ -1,5 +1,8 @@
-"""Converts DuckDB's results to PostgreSQL's values: restores numeric scales and blank padding, and divides
-quotients.
+"""Converts the Arrow batches that DuckDB returns to PostgreSQL's values.
+
+It restores the scale of numerics and the blank padding of char(n), and shifts dates to PostgreSQL's epoch. A numeric
+quotient, such as an average, arrives as a dividend and a divisor, and is divided here with PostgreSQL's rounding. An
+`Answer` describes which of DuckDB's columns make up one result column.
 """
 
 from __future__ import annotations

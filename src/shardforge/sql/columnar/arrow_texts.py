@@ -181,7 +181,7 @@ def _durations(array: pa.Array) -> pa.Array:
 
 
 def _intervals(array: pa.Array) -> pa.Array:
-    """Format intervals with a sign on each field, because under IntervalStyle sql_standard one minus applies to all."""
+    """Format intervals with a sign on each field: under IntervalStyle sql_standard, a lone minus negates them all."""
     return _each(array, lambda v: f"{v.months:+} mons {v.days:+} days {Decimal(v.nanoseconds).scaleb(-3):+f} us")
 
 

@@ -1,4 +1,8 @@
-"""Reproduces PostgreSQL's rounding of averages in DuckDB with 128-bit integers, for averages used in comparisons."""
+"""Reproduces PostgreSQL's rounding of averages inside DuckDB, using 128-bit integers.
+
+An average that is only output is divided afterwards, in Python. One that the query compares, as in `HAVING avg(x) > 5`,
+must be computed by DuckDB, and a different last digit could change the result.
+"""
 
 from __future__ import annotations
 

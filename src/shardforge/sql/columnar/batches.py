@@ -1,4 +1,4 @@
-"""Splits record batches by the size of their values, because a row count alone does not bound memory."""
+"""Splits Arrow record batches by the size of their values, because a row count alone does not bound memory."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _sizes(array: pa.Array) -> npt.NDArray[np.int64]:
         return _numbers(pc.binary_length(array))
     if found in VIEWS and len(
         array
-    ):  # `binary_length` does not support views. Each view is four int32s, of which the first is the length.
+    ):  # `binary_length` does not support Arrow's string and binary views. Each is four int32s, the first its length.
         views = np.frombuffer(array.buffers()[1], np.int32, 4 * len(array), 16 * array.offset)
         return np.maximum(views[::4].astype(np.int64), 0)
     return np.full(len(array), found.byte_width if types.is_fixed_size_binary(found) else _SCALAR_BYTES, np.int64)

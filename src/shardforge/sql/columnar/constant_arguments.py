@@ -44,7 +44,10 @@ _OF_LOCAL_TIME: Final = {
     "timestamptz_to_char": ("timestamp_to_char", 0),
     "timestamptz_timestamp": ("moment", 0),
 }
-"""Maps a timestamptz function to its local-time equivalent and that argument's position. The copy stores UTC."""
+"""Maps each timestamptz function to its timestamp equivalent, and the position of its timestamptz argument.
+
+The columnar copy stores UTC, so that argument is first converted to the session's time zone.
+"""
 _WITHIN_A_DAY: Final = ("hour", "minute", "second")
 
 
@@ -124,7 +127,7 @@ def _like(word: str, pattern: object, text: Value) -> Value | None:
     if not isinstance(pattern, str) or (word.endswith("ILIKE") and not pattern.isascii()):
         return None
     sql = f"plain({text.sql})" if word.endswith("ILIKE") else text.sql
-    escape = " ESCAPE '\\'" if "\\" in pattern else ""  # ESCAPE stops DuckDB from simplifying or moving it
+    escape = " ESCAPE '\\'" if "\\" in pattern else ""  # ESCAPE prevents DuckDB's LIKE optimizations
     return Value(f"({sql} {word} {quoted(pattern)}{escape})")
 
 

@@ -1,13 +1,14 @@
-"""Manages the columnar copy: DuckDB copies of tables, filled in the background and kept current by change feeds.
+"""Manages the columnar copy: DuckDB copies of tables, on which large analytical queries run (`queries`).
 
-A *watched* table has an open feed, and reflects one timestamp. Before a query reads it, the changes since then are
-*folded* in: one DuckDB transaction deletes the old rows and inserts the new ones. A running query keeps its snapshot.
-Added and dropped columns are applied in place (`shapes`), whether or not the table is watched.
+A table is first *filled*, which loads its rows in the background (`filling`). It is then *watched*: a change feed
+collects its committed changes. Before a query reads it, those changes are *folded* in: one DuckDB transaction deletes
+the old rows and inserts the new ones. A running query keeps its snapshot. Added and dropped columns are applied in
+place (`shapes`), whether or not the table is watched.
 
-A table that is not watched *rests* (is paused): it stays in DuckDB's file, costs nothing, and keeps no row versions
-from garbage collection. All tables rest after a restart. A table *resumes* by folding in the changes since its
-*bookmark*, its saved feed position. If the shards reject the bookmark, or much has changed, the table is refilled
-(`filling`), which keeps the rows that are still valid.
+A table that is not watched *rests* (is paused): it stays in DuckDB's file, but has no feed, so it adds no work to
+commits and does not delay garbage collection. All tables rest after a restart. A table *resumes* by folding in the
+changes since its *bookmark*, its saved feed position. If the shards reject the bookmark, or much has changed, the table
+is filled again, keeping the rows that are still valid.
 
 Invariant: reading a table of the copy at timestamp T returns the same rows as a scan of the table at T.
 """
@@ -70,7 +71,7 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarCopy:
-    """The columnar copy, for one cluster membership of its process. It is in memory if `directory` is None."""
+    """The columnar copy, which lasts while its process is in the cluster. It is in memory if `directory` is None."""
 
     def __init__(
         self,
@@ -83,7 +84,7 @@ class ColumnarCopy:
         spill: SpillSpace,
         budget: Budget,
     ) -> None:
-        """`spill` buffers large results. The copy is disabled while its disk is nearly full."""
+        """`spill` buffers large results. The copy is disabled while the spill disk is nearly full."""
         self.config = config
         self.was_stored = directory is not None and directory.exists()
         """Whether an earlier run left a copy on disk."""
@@ -354,7 +355,8 @@ class ColumnarCopy:
         try:
             copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
             now = await self._while_defined(copy)
-            # Stop at the snapshot first, or its reader would have to undo all changes since the bookmark (`overlays`).
+            # Fold up to the waiting transaction's snapshot first, so that its query undoes only later changes
+            # (`overlays`).
             for at in (snapshot, now) if snapshot else (now,):
                 await self._fold(database, copy, at, renew=True, bytes_max=RESUMED_BYTES_MAX)
         except BaseException:
@@ -397,7 +399,7 @@ class ColumnarCopy:
     async def _watch(
         self, database: Database, copy: TableCopy, since: Timestamp | None, snapshot: Timestamp | None
     ) -> None:
-        """Fill a table and start watching it. See `Filling.by_worker` for `since`. If None, the node reads the rows."""
+        """Fill a table and start watching it. If `since` is None the node reads the rows, otherwise a worker does."""
         coordinator, number = self._coordinator, number_of(copy.table)
         feed = await Feed.open(coordinator, copy.space, self._spill, (snapshot or None) if since is None else None)
         changes, at = NetChanges(feed), feed.position
@@ -421,8 +423,8 @@ class ColumnarCopy:
         self.watched[number] = copy
 
     async def _while_defined(self, copy: TableCopy) -> Timestamp:
-        """Allocate a timestamp for work without a table lock. Raises NotCopiedError if the definition has changed."""
-        at = await self._coordinator.oracle.next()  # first, so the catalog read below covers all rows up to it
+        """Allocate a timestamp at which the table still has the copy's definition, or raise NotCopiedError."""
+        at = await self._coordinator.oracle.next()  # before the catalog read, which then sees all DDL up to it
         await self._catalog.catch_up()
         if self.committed(copy.table) is None:
             raise NotCopiedError("a table that is defined anew")
@@ -524,10 +526,10 @@ class ColumnarCopy:
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
     ) -> AsyncGenerator[pa.RecordBatch]:
-        """Run a query on the copy in a transaction's view. Raises NotCopiedError or DuckDB's errors.
+        """Run a query on the copy, over the rows that a transaction sees. Raises NotCopiedError or DuckDB's errors.
 
-        The result is complete before its first batch is yielded, so the row executor can take over after an error. With
-        `surely`, no error is possible and the result is streamed.
+        The result is complete before its first batch is yielded, so the row executor can take over after an error.
+        `surely` means that no such fallback is needed, and the result is streamed.
         """
         async with AsyncExitStack() as resources:
             self._answering += 1
@@ -544,7 +546,7 @@ class ColumnarCopy:
         self._answering -= 1
 
     async def _begun(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
-        """Open a connection to the copy that sees exactly a transaction's view."""
+        """Open a DuckDB connection that sees exactly a transaction's snapshot and its own writes."""
         async with AsyncExitStack() as locks:
             copies = []
             for table in sorted(tables, key=number_of):

@@ -1,4 +1,8 @@
-"""Wraps the DuckDB database of the columnar copy: its file, its connections, and the threads that call it."""
+"""Wraps the DuckDB database that holds the columnar copy of tables: its file, connections and threads.
+
+DuckDB's calls block, so each runs on a thread, and a cancelled query is interrupted. The file contains only derived
+data. If it is unreadable, or was written by another format or DuckDB version, it is deleted and built again.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +35,13 @@ if TYPE_CHECKING:
 type Cursor = duckdb.DuckDBPyConnection
 
 FORMAT: Final = 1
-"""Increment this when the conversion of rows or the fingerprints change. Files of other formats are deleted."""
+"""Increment this when row conversion or row fingerprints (`filling`) change. Files of other formats are deleted."""
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 8192, small=5)
 """The number of result rows per batch."""
 RESULT_BYTES = limits.declare(__name__, "RESULT_BYTES", 32 * 1024 * 1024, small=200)
 """The part of a result that is buffered in memory. The rest is spilled to disk until the result is complete."""
 SMALL_RESULT_BYTES = 1024 * 1024
-"""A result up to this size is always admitted, because a batch in the row executor would need as much memory."""
+"""A result up to this size is exempt from the result memory limit: a row executor batch would need as much."""
 RESULTS_PART: Final = 4
 """Results that wait for clients may use 1/RESULTS_PART of DuckDB's memory limit, in addition to that limit."""
 LACKS_MEMORY: Final = "a lack of memory"
@@ -56,7 +60,10 @@ class Reader(NamedTuple):
 
     cursor: Cursor
     writes: int
-    """The number of writes before the snapshot, or -1 if no other query may reuse the connection."""
+    """The database's write count at the snapshot, or -1 to prevent reuse.
+
+    It is pooled only while that count is current.
+    """
 
 
 class Database:
@@ -119,7 +126,7 @@ class Database:
 
         def last() -> T:
             with cursor:
-                for reader in idle:  # they would make DuckDB retain old row versions
+                for reader in idle:  # their old snapshots would make DuckDB retain old row versions
                     reader.close()
                 found = work(cursor)
                 cursor.execute("COMMIT")

@@ -1,4 +1,4 @@
-"""Writes record batches as an Arrow stream or a Parquet file, and reads them back."""
+"""Writes record batches as an Arrow stream or a Parquet file, and reads them back, for COPY and imports."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _WRAPPING_MICROS: Final = (1 << 63) // 1000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _LEGACY_END: Final = b"\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
-"""The magic of Arrow's file format. Such a file is read by its footer, as polars writes no valid stream before it."""
+"""The magic number of Arrow's file format, as opposed to its stream format.
+
+Such a file is read through its footer, because polars writes files whose body is not a valid stream.
+"""
 
 
 class BatchWriter(Protocol):
@@ -177,7 +180,7 @@ def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
 
 
 def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
-    """Yield bounded batches. The metadata has only encoded sizes, so each step is sized from the previous one."""
+    """Yield bounded batches. The metadata has no decoded sizes, so each read's row count is based on the last read."""
     missing = sum(parquet.metadata.row_group(number).num_rows for number in range(parquet.num_row_groups))
     held: list[pa.RecordBatch] = []
     rows = size = 0

@@ -1,11 +1,13 @@
-"""Fills one table of the columnar copy with its rows as of a timestamp, in a single DuckDB transaction.
+"""Loads one table into the columnar copy, with its rows as of a timestamp, in a single DuckDB transaction.
 
-A worker process reads a large table from copies of its shards (`bulk.sources`). The node itself reads a small table.
+A worker process reads a large table from copies of its shards' storage (`bulk.sources`). The node itself reads a small
+table.
 
-A table that is already in DuckDB's file is refilled when its change feed cannot resume from the saved position (its
-*bookmark*), or when much has changed. Each row that a worker loads has a *fingerprint*, a hash of its key and commit
-timestamp. For a refill, the worker sends the fingerprints of the rows that are unchanged since the last fill, and all
-newer rows in full. Rows with any other fingerprint are deleted from the copy, and the newer rows are then inserted.
+A table that is already in DuckDB's file is *refilled* when its change feed cannot resume from the saved position (its
+*bookmark*), or when much has changed. A refill avoids decoding unchanged rows again. Each row that a worker loads has a
+*fingerprint*, a hash of its key and commit timestamp. The worker sends only the fingerprints of the rows that are
+unchanged since the last fill, and all newer rows in full. Rows with any other fingerprint were updated or deleted, so
+they are removed from the copy, and the newer rows are then inserted.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class Filled(NamedTuple):
 
 
 class ForeignRowsError(NotCopiedError):
-    """Raised when a table in DuckDB's file lacks rows that it must have, so it is from another cluster or history."""
+    """Raised when a refill finds an unchanged row missing from DuckDB: the file is from another cluster or history."""
 
     def __init__(self) -> None:
         super().__init__("a copy of other rows")
@@ -126,7 +128,7 @@ class Filling:
                     if len(rows) >= BLOCK_ROWS or size >= BLOCK_BYTES:
                         yield partial(self._copy.insert, rows)
                         rows, size = [], 0
-                    await unpatched.sleep(0.001)  # otherwise each step of a commit would wait for a chunk
+                    await unpatched.sleep(0.001)  # or each step of a concurrent commit would wait for a whole chunk
         finally:
             await transaction.rollback()
         if rows:

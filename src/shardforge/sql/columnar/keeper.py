@@ -1,15 +1,15 @@
-"""Background maintenance of the columnar copy: copies large tables in advance, and pauses or drops other copies.
+"""Background maintenance of the columnar copy, the DuckDB copy of tables on which large queries run.
 
 A copied table is *watched* while a change feed keeps it current, and *resting* while it is paused. Each round does
 whichever of these steps are due:
 
 1. Discard the whole copy if it is corrupt, or if disk space or memory is short.
 2. *Survey* the tables: find the large ones, and copy them before a query needs them.
-3. *Fold* the pending changes into each watched table, or pause the table if no query has used it and it changes a lot.
+3. Apply (*fold*) each watched table's pending changes, or pause the table if it changes a lot and no query uses it.
 4. Reclaim the disk space of deleted rows.
 
 Only a single-node cluster copies in advance, because in a larger cluster most nodes never receive an analytical query.
-While nothing is committed, such a node only compares two counters periodically.
+On an idle single node, a round costs only a comparison of commit counts.
 """
 
 from __future__ import annotations
@@ -52,7 +52,10 @@ UNASKED_CHANGES: Final = 1000
 """A table that no query has used is paused if it has more changes than this between two folds."""
 _ROW_BYTES_MIN: Final = 8
 _BYTES_A_COUNT: Final = 1000
-"""All tables' counters are reread after this many changed bytes per table, which amortizes the cost over writes."""
+"""The tables' insert counters are reread once the data size has changed by this many bytes per known table.
+
+Reading them costs time per table, so this amortizes that cost over the writes.
+"""
 
 log = logging.getLogger("shardforge.columns")
 
@@ -206,7 +209,7 @@ class Keeper:
     def _note_grown(self) -> None:
         for number, before in list(self._tables.looked.items()):
             table = self._tables.get(number)
-            if table is not None and abs(self._inserted(table) - before) >= AHEAD_ROWS // 2:  # pg_stat_reset lowers it
+            if table is not None and abs(self._inserted(table) - before) >= AHEAD_ROWS // 2:  # abs: stats get reset
                 self._tables.forget_look(number)
 
     def _inserted(self, table: Table) -> int:
@@ -220,7 +223,8 @@ class Keeper:
         """Copy the large tables that are new or have grown substantially, one at a time."""
         tables = self._tables
         numbers = [one for one in tables.unlooked if self._is_alone() or one in self._copy.stored]
-        # During an open transaction, the counters include rows that the estimate misses, so the check is not recorded.
+        # An open transaction's inserts are in the counters but not in the size estimate. So mark tables as checked only
+        # if no transaction is open.
         is_quiet = not self._coordinator.active
         found = [(number, table, self._inserted(table)) for number in numbers if (table := tables.get(number))]
         for number, table, inserted in found:

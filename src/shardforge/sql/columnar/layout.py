@@ -1,4 +1,4 @@
-"""Defines the names and types that a table and its columns have in the columnar copy."""
+"""Defines the names and types that a table and its columns have in DuckDB, which holds the columnar copy."""
 
 from __future__ import annotations
 

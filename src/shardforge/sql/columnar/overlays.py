@@ -1,7 +1,8 @@
-"""Adapts the columnar copy to a transaction's view, which may include its own writes or have an older snapshot.
+"""Lets a query on the columnar copy see exactly the rows that its transaction sees.
 
-An *overlay* is a temporary DuckDB view that shadows a table on one query's connection. It hides the rows that the
-transaction must not see, and adds those that it sees instead.
+The copy holds the committed rows as of one timestamp. A transaction can differ from that in two ways: it has
+uncommitted writes, or its snapshot is older. An *overlay* corrects both. It is a temporary DuckDB view that shadows the
+table on one query's connection, hides the rows that the transaction must not see, and adds those that it sees instead.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ def logged(error: Exception | None) -> str:
 
 
 class RecentChanges:
-    """The keys of a table's recent changes, grouped by the timestamp up to which they were folded into the copy."""
+    """The keys of a table's recent changes, grouped by the timestamp up to which the copy applied them.
+
+    An overlay for an older snapshot looks up the earlier versions of these rows.
+    """
 
     def __init__(self, since: Timestamp) -> None:
         self._since = since
@@ -96,7 +100,7 @@ class Overlay(NamedTuple):
 
 
 class View(NamedTuple):
-    """The state that a transaction sees."""
+    """What a transaction sees: its snapshot and its own writes. This is not an SQL view."""
 
     snapshot: Timestamp
     writes: dict[int, dict[bytes, bytes | None]]
@@ -104,11 +108,11 @@ class View(NamedTuple):
 
 
 Viewer = Callable[[], Awaitable[View]]
-"""Returns the transaction's view. Called as late as possible, as a snapshot older than the copy needs an overlay."""
+"""Returns the transaction's `View`. It is called late, because a snapshot older than the copy needs an overlay."""
 
 
 async def view_of(run: Run, tables: Sequence[Table]) -> View:
-    """Start a statement that reads these tables in full, and return its view. Raises NotCopiedError."""
+    """Start a statement that reads these tables in full, and return its `View`. Raises NotCopiedError."""
     transaction = run.transaction
     transaction.begin_statement()
     if await run.replanned():

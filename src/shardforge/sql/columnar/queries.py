@@ -128,9 +128,11 @@ class ColumnarQueries:
         return found
 
     def patience(self, run: Run, seconds: float, values: float) -> float:
-        """Return how long to wait for the query's tables. Waiting pays only if it is faster than the row executor.
+        """Return how long to wait for the query's tables to be copied.
 
-        `seconds` is the estimated time in the row executor, and `values` the estimated size of the result.
+        `seconds` is the query's estimated time in the row executor, and `values` the estimated size of the result. If
+        copying should take less than `seconds`, the query waits up to that long. Otherwise it waits only for the
+        configured minimum.
         """
         missing = self._prepared(run)
         if any(task is None for _, task in missing):
@@ -172,7 +174,7 @@ class ColumnarQueries:
             return
         import duckdb
 
-        shown = kind = ""  # keeping the error would let its traceback hold DuckDB's result until the next GC
+        shown = kind = ""  # not the error itself, whose traceback would keep DuckDB's result alive
         viewer = partial(view_of, run, translation.tables)
         for wide in (False, True):
             translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False

@@ -1,8 +1,9 @@
-"""Translates the expressions of a bound query to DuckDB's SQL.
+"""Translates the expressions of a bound query to DuckDB's SQL, or raises UnfitError if the result could differ.
 
-The scale of each numeric is tracked, because PostgreSQL displays it. A quotient's scale depends on its operands. If a
-quotient is an output, DuckDB returns the dividend and the divisor, and `answers` divides them as PostgreSQL does. If an
-average is compared, PostgreSQL's rounding is reproduced with 128-bit integers.
+The scale of each numeric is tracked, because PostgreSQL displays it: 1.50 is not shown as 1.5. A quotient's scale
+depends on the values of its operands, so DuckDB cannot compute it. If a quotient is an output, DuckDB returns the
+dividend and the divisor, and `answers` divides them as PostgreSQL does. If an average is compared, PostgreSQL's
+rounding is reproduced with 128-bit integers (`averages`).
 """
 
 from __future__ import annotations
@@ -269,7 +270,7 @@ class Scalars:
             try:
                 value = compile_expression(expression, {})((), self._run) if same else None
             except QueryError:
-                raise UnfitError("a constant that cannot be computed") from None  # it may never be evaluated
+                raise UnfitError("a constant that cannot be computed") from None  # no row may reach it
             self._constants[id(expression)] = tree.Const(value, expression.type) if same else None
         return self._constants[id(expression)]
 

@@ -1,5 +1,6 @@
 """Infers the maximum scale of a query's numeric columns, where it is known before execution. PURE.
 
+An Arrow or Parquet result needs this, because its schema must give each decimal column one scale before the first row.
 `sum(price)` has the scale of `price numeric(10,2)`. A quotient's scale depends on its values, so it is unknown.
 """
 

@@ -27,7 +27,7 @@ class Shape(msgspec.Struct, frozen=True):
     last_column: int
     """The highest id that any column has had."""
     sharding: Sharding | None = None
-    """The table's sharding, compared because on a standby another table may get the same storage number.
+    """The table's sharding. It is compared because, on a standby cluster, a different table can reuse the storage id.
 
     Copies from release 0.5.0 lack this field.
     """

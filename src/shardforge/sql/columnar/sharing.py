@@ -1,11 +1,11 @@
 """Lets all processes on a machine share one columnar copy (DuckDB copy of tables), which the first process owns.
 
-The first process runs `CopyService`, and each other process uses `SharedCopy`. Such a process translates its query
-itself. It sends DuckDB's SQL together with its transaction's snapshot and writes (a `View`), and fetches the result
-batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor after any
-failure.
+The first process runs `CopyService`, and each other process is a client, through `SharedCopy`. A client translates its
+query itself. It sends DuckDB's SQL together with its transaction's snapshot and writes (a `View`), and fetches the
+result batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor
+after any failure.
 
-Every request gets a response within `TURN_SECONDS`, and the caller polls until the work is done.
+Every request gets a response within `TURN_SECONDS`, and the client polls until the work is done.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Piece(Struct, array_like=True):
     ends_batch: bool = False
     done: bool = False
     refusal: tuple[str, str] | None = None
-    """The arguments of a NotCopiedError."""
+    """If the query cannot run on the copy, the arguments of the NotCopiedError that the client raises."""
 
 
 PREPARE: Final = Method("columns.prepare", tuple[TableName, Timestamp | None], Readiness)

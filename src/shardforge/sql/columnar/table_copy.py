@@ -112,7 +112,10 @@ class TableCopy:
         self.rows = 0
         self.space = IndexSpace(table, table.indexes[0])
         self.bookmark: Bookmark | None = None
-        """The last bookmark written. Use `stored_bookmark` to find out whether it was committed."""
+        """The last bookmark written, whose DuckDB transaction may not have committed.
+
+        `stored_bookmark` reads the stored one.
+        """
 
     def holds(self, table: Table) -> bool:
         """Whether this copy decodes the stored rows as the given definition does."""

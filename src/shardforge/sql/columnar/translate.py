@@ -1,4 +1,8 @@
-"""Translates a bound query to DuckDB's SQL over the columnar copy, or raises UnfitError if that is not possible."""
+"""Translates a bound query to DuckDB's SQL over the columnar copy of its tables.
+
+Each node of the query tree becomes a nested SELECT, and `scalars` translates the expressions. If DuckDB's result could
+differ from the row executor's, translation raises UnfitError, and the row executor runs the query.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +97,10 @@ def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool =
 
 
 def _is_settled(relation: Relation) -> bool:
-    """Whether the result's order is independent of storage order, which clients expect to be insertion order."""
+    """Whether the query sorts, groups or deduplicates its result.
+
+    Otherwise clients expect rows in insertion order, which DuckDB does not reproduce.
+    """
     match relation:
         case tree.Project(input=inner) | tree.Filter(input=inner) | tree.Limit(input=inner):
             return _is_settled(inner)

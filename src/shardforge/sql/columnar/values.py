@@ -32,7 +32,10 @@ class UnfitError(Exception):
 
 
 class Value(NamedTuple):
-    """The SQL of a value. For a numeric, `scale` is its scale, or the maximum scale if that varies by row."""
+    """A translated expression. `scale` is a numeric's scale, or the maximum scale if that varies by row.
+
+    For a numeric quotient, `sql` is empty and `ratio` holds the operands.
+    """
 
     sql: str
     scale: int | None = None
@@ -52,7 +55,7 @@ Kind = Literal["quotient", "average", "variance", "deviation"]
 
 
 class Ratio(NamedTuple):
-    """An unevaluated quotient. An average is a sum over a count, and a deviation also needs a square root."""
+    """A quotient that is divided after DuckDB returns its operands. A standard deviation also needs a square root."""
 
     dividend: Value
     divisor: Value

@@ -1,9 +1,12 @@
-"""Translates time zone conversions to DuckDB's SQL, with offsets from our own rules instead of DuckDB's.
+"""Translates time zone conversions to DuckDB's SQL, with offsets from ShardForge's rules instead of DuckDB's.
 
-The SQL embeds two lists. The second holds the zone's successive UTC offsets, and the first is an index into it. Time is
-divided into buckets of a few weeks, each containing at most one offset change, and the first list has a number for each
-bucket. The sum of that number and a timestamp's Unix second, shifted right, is the position of the timestamp's offset
-in the second list.
+The SQL finds a timestamp's UTC offset without a search, using two embedded lists. `offsets` holds the zone's successive
+offsets. Time is divided into buckets of 2**bits seconds (a few weeks), each with at most one offset change, and
+`numbers` has one entry per bucket. For Unix second s, ignoring that DuckDB's lists start at 1:
+
+    offset = offsets[(numbers[s >> bits] + s) >> bits]
+
+Each number is chosen so that the sum reaches the next multiple of 2**bits exactly when the offset changes.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ A query with a later timestamp, or one before 1970, falls back to the row execut
 _STEP: Final = 4 * 86_400
 """Since 1970, no zone has changed its offset twice within this many seconds."""
 TEXT_MAX: Final = 60_000
-"""The maximum length of a timestamp's SQL, which is repeated four times and may itself contain such lists."""
+"""The maximum length of the SQL of a timestamp to convert. Nested conversions repeat it four times per level."""
 _BUCKET_BITS: Final = (22, 21, 20, 19)
 
 Changes = list[tuple[int, int]]
@@ -53,7 +56,11 @@ def local_time(zone: tz.Zone, moment: str) -> str:
 
 
 def utc_time(zone: tz.Zone, local: str) -> str:
-    """Return SQL that converts local time to UTC. A gap uses the offset before it, an ambiguous time the one after."""
+    """Return SQL that converts local time to UTC.
+
+    A time that a clock change skips uses the offset before the change. A time that occurs twice uses the offset after
+    it.
+    """
     return _shifted(zone, local, "-", local, of_local=True)
 
 

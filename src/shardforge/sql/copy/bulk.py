@@ -4,13 +4,15 @@ Input is buffered until it is clearly large. The rows are then stored in one of 
 
 - If the table is empty and has no foreign keys or conditions to check, the rows are ingested as files into new storage
   that is invisible to other transactions. At the end the table switches to that storage, as after a TRUNCATE. If other
-  transactions can see the table, the switch needs an exclusive lock. That lock must be held only briefly, so for such a
-  table this method is used only outside a transaction block or multi-statement query.
-- Otherwise the worker encodes the rows, and this transaction locks and writes them (`copy.encoded`). If the worker
-  keeps the rows until commit, the COPY itself commits the transaction, because nothing may read them earlier.
+  transactions can see the table, the switch needs an exclusive lock, which is held until commit. To keep that brief,
+  such a table is loaded this way only if the COPY is its transaction's only statement.
+- Otherwise the worker encodes the rows, and this transaction locks and writes them (`copy.encoded`). If nothing can
+  read the rows before commit, the worker keeps them, to write them as files then. In that case the COPY itself commits
+  the transaction, so that no later statement can miss them.
 
-Any input that the worker cannot handle with certainty falls back to `CopyIn`, which reads row by row. For a duplicate
-key, only the two conflicting rows are replayed. Every error is therefore the one that `CopyIn` would report.
+Any input that the worker cannot handle with certainty falls back to `CopyIn`, which reads row by row. If the worker
+finds a duplicate key, the two conflicting rows are replayed through `CopyIn`. Every error is therefore the one that
+`CopyIn` would report.
 """
 
 from __future__ import annotations
@@ -194,7 +196,7 @@ class BulkCopyIn:
         self._step = spawn(preemptible(self._take(self._load, data, final=final)), name="COPY")
 
     def _settle(self) -> bool:
-        """Complete the format from the start of the stream. Returns False if a worker cannot read that format."""
+        """Detect the line terminator, or strip the binary header. Returns False if a worker cannot read the stream."""
         form = self._without_header() if self.binary else _with_line_end(self._into.form, self._held)
         if form is not None:
             self._use(self._into._replace(form=form))
@@ -361,7 +363,7 @@ class _Load:
     async def finish(self) -> bool:
         """Make the table switch to the new storage at commit.
 
-        Returns False if other transactions are using the table or have written to it.
+        Returns False if the table cannot be locked in time, or another transaction has altered it or added rows.
         """
         ddl, rows = self._ddl, self.rows
         if not rows:
@@ -430,7 +432,7 @@ async def _takes_files(session: SessionState, into: Insertion) -> bool:
 
 
 def _is_unread(session: SessionState, into: Insertion) -> bool:
-    """Whether nothing can read the new rows before they commit: no table constraint and no other statement."""
+    """Whether nothing can read the new rows before they commit, neither a constraint check nor a later statement."""
     transaction = into.context.transaction
     assert transaction is not None, "an INSERT has one"
     return (

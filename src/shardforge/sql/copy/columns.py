@@ -48,7 +48,7 @@ class ColumnsOut:
         ]
         self._form = form
         self._count = 0
-        if context.large is not None and columnar is not None:  # the query has not called the engine yet
+        if context.large is not None and columnar is not None:  # the query is lazy, so it has not used `large` yet
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 
     async def pieces(self) -> AsyncGenerator[bytes]:

@@ -1,7 +1,8 @@
-"""Computes the defaults of the columns that a bulk COPY omits, using the INSERT's own expressions.
+"""Computes the defaults of the columns that a bulk COPY omits, for the worker process that encodes its rows.
 
-Only two kinds of default can avoid per-row evaluation: a value that is constant throughout the statement, and a plain
-nextval of a sequence. With any other default, the COPY falls back to the row-by-row path.
+The worker has no session in which to evaluate a default for each row, so only two kinds are supported. A value that is
+constant throughout the statement is evaluated once. For a plain nextval, sequence values are allocated in advance for
+each block of rows. With any other default, the COPY falls back to the row-by-row path.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class Defaults:
             count -= length
 
     def give_back_last(self) -> None:
-        """Return the last block's values to their sequences, because its rows will allocate them one by one."""
+        """Return the last block's values to their sequences, before its rows are retried on the row-by-row path."""
         for sequence, first, length in reversed(self._blocks.pop()):  # only the latest values can be returned
             self._store.give_back(sequence, first, length)
 
@@ -102,7 +103,7 @@ async def defaults_of(session: SessionState, rows: CopyIn) -> Defaults | None:
             continue
         try:
             constants[column] = evaluate()
-        except QueryError:  # the first row raises this error, unless it has an earlier one
+        except QueryError:  # the row-by-row path raises it, in order with other errors
             return None
     return Defaults(session, constants, list(serials.values()))
 

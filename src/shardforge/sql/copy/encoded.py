@@ -1,10 +1,12 @@
 """Runs a bulk COPY FROM STDIN into a table that already has rows, or has checks that involve other rows.
 
-A worker parses and encodes the lines. The transaction writes the encoded rows, and does everything that it would do for
-an INSERT: locks, unique keys, foreign keys, conditions and triggers. Meanwhile the worker reads the next lines.
+A worker process parses and encodes the input, one block of lines at a time. The session's transaction writes the
+encoded rows, and does everything that it would do for an INSERT: locks, unique keys, foreign keys, conditions and
+triggers. Meanwhile the worker reads the next block.
 
-If nothing reads the rows before they are committed, then after the first block the transaction only locks their keys.
-The worker keeps the rows, and writes them as files when the transaction commits (`txn.bulk.loaded`).
+If nothing can read the rows before they are committed, the transaction writes only the first block. For later blocks it
+just locks the keys. The worker *keeps* those rows, and writes them as files when the transaction commits
+(`txn.bulk.loaded`).
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ class EncodedRows:
         self._into = rows
         self._defaults = defaults
         self._lines = lines
-        """The number of lines that bypassed the worker, and so are missing from its line numbers."""
+        """The number of lines that the worker has not counted. It is added to the worker's line numbers."""
         self._row_numbers = row_numbers
         self._storage = storage_number(sent.table)
         self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN

@@ -1,12 +1,12 @@
-"""Ensures that a change feed stays on one table, and covers only times at which its user may read that table.
+"""Ends a change feed if its user loses access to the table, or if the table's name starts to mean another table.
 
 The feed's table lock blocks only DDL on that table. It does not block REVOKE, role changes or renaming the schema. A
-`FeedGuard` therefore follows the catalog log alongside the rows. Before the feed emits the changes up to a timestamp,
-it calls `advance`, which checks every catalog version up to that timestamp. A *cursor* is a timestamp from which a
-client starts or resumes a feed.
+`FeedGuard` therefore reads the log of catalog changes alongside the rows. Before the feed emits the changes up to a
+timestamp, it calls `advance`, which checks every catalog version up to that timestamp. A user thus never receives
+changes from a period in which they could not read the table.
 
-Invariant: a feed advances past a timestamp only after its guard has. So for any cursor that the feed has emitted, the
-table name in the COPY statement referred to the feed's table at that timestamp.
+Invariant: a feed advances past a timestamp only after `advance` has checked it. A client can resume a feed from an
+emitted timestamp (a *cursor*), and at any such timestamp the name in the COPY statement referred to the feed's table.
 """
 
 from __future__ import annotations

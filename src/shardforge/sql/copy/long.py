@@ -1,6 +1,7 @@
-"""Scans multi-megabyte lines in portions, yielding to other statements after each portion. PURE.
+"""Scans multi-megabyte COPY lines in portions, yielding to other statements after each portion. PURE.
 
-A portion never ends in the middle of an escape, so processing the portions is equivalent to processing the whole text.
+A single regular expression match over such a line would block the event loop. A portion never ends in the middle of an
+escape, so processing the portions is equivalent to processing the whole text.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Validates a COPY statement, and creates the stream that sends or receives its rows."""
+"""Validates a COPY statement, and creates the stream that sends or receives its rows.
+
+COPY TO runs a SELECT, and formats its rows. COPY FROM prepares an INSERT with one parameter per column, and passes it
+the parsed rows, so that defaults, constraints and triggers work as they do for INSERT.
+"""
 
 from __future__ import annotations
 
@@ -83,8 +87,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
         outcome = await changefeed.open_feed(session, node, feed)
         return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
     form, query, relation, known = await _what_to_copy(session, node)
-    part = str(query) if relation else "query"  # a table's query depends on the catalog, not only on the text
-    lifts = not form.columns  # a literal's digits determine the type of an Arrow column
+    part = str(query) if relation else "query"  # the plan cache key: a table's SELECT depends on the catalog
+    lifts = not form.columns  # keep literals for Arrow: their digits determine column types
     statement = replace(prepared.statement, node=query)
     inner = await prepare_locked(session, statement, prepared.parameter_types, part=part, lifts=lifts)
     prepared.take_miss(inner)
@@ -172,7 +176,7 @@ class _Out:
         self._count = 0
 
     async def batches(self) -> AsyncGenerator[list[Row]]:
-        """Yield the rows in batches. They may be packed."""
+        """Yield the rows in batches. A batch can be in packed (undecoded) form, which `unpacked` converts to rows."""
         if self._outcome.packed_batches is None:
             rows = self._outcome.packed_rows or []
             self._count += len(rows)
@@ -329,14 +333,14 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
         form, columns = with_columns(form, node, names, table.name, by_name), [by_name[one] for one in names]
         inner = _insert_of(session, node, prepared, columns, form)
         if not try_lock_tables(session, inner.locks):
-            locks.release_since(session.lock_owner, held)  # DDL locks its tables in arbitrary order
+            locks.release_since(session.lock_owner, held)  # wait without holding locks: DDL takes them in any order
             await lock_tables(session, inner.locks)
             continue
         context = session.statement_context()
         context.transaction = session.transaction()
         context.transaction.begin_statement()
         inner = await made_ready(session, inner, context.transaction)
-        if session.catalog.relation(schema, name, session.search_path) == found:  # taking the snapshot may wait too
+        if session.catalog.relation(schema, name, session.search_path) == found:  # DDL may have run while we waited
             break
     assert inner.executable is not None, "an INSERT is planned"
     await session.audit_use(inner.kind, inner.needs)

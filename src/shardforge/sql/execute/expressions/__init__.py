@@ -8,8 +8,8 @@ Expressions are compiled once per plan. Common forms (a column, a constant, a pa
 arguments) get specialized functions, because a call costs more than most expressions. Subexpressions that do not depend
 on the row are evaluated once per `Run` (`dependence`).
 
-Subqueries are not compiled here, because the planner replaces them with columns. A lazy column requests its value from
-its `Apply` operator.
+Subqueries are not compiled here, because the planner replaces them with columns. If a subquery must run only
+on demand, its column is a `LazyColumn`, and reading that column runs it (`operators/apply.py`).
 
 Invariant: as in PostgreSQL, all arguments are evaluated before a strict function is skipped because of a NULL. CASE,
 COALESCE, AND and OR evaluate only the arguments that they need.

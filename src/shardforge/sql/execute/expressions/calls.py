@@ -226,7 +226,7 @@ def _null_if(expression: tree.NullIf, layout: Layout) -> Function:
 
 
 def _tid_less(_context: Any, first: Any, second: Any) -> bool:
-    """Compare ctids as a tiebreaker in a row comparison. The `<` operator itself rejects them, as a block range."""
+    """Compare ctids that break ties in a row comparison. SQL's `<` on ctids is refused, as it implies block order."""
     return bool(first < second)
 
 

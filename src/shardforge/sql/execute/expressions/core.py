@@ -24,9 +24,12 @@ type Compiler = Callable[[Any, Layout], Function]
 _COMPILERS: dict[type, Compiler] = {}
 _WITHOUT_WORK: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
 _KEPT_WHOLE: Final[Layout] = {}
-"""A marker layout used inside a cached, row-independent subexpression, whose parts need no caching of their own."""
+"""A marker passed as the layout inside a cached subexpression, so that its parts are not cached again."""
 _AMID_ROWS: Final[Layout] = {}
-"""A marker layout used inside an expression that has no columns of its own, but varies between calls."""
+"""A marker that replaces an empty layout inside an expression that varies between calls, as with an outer column.
+
+An empty layout would otherwise turn off the caching of its row-independent parts.
+"""
 
 
 def compiles[C: Compiler](kind: type) -> Callable[[C], C]:
@@ -42,8 +45,8 @@ def compiles[C: Compiler](kind: type) -> Callable[[C], C]:
 def compile_expression(expression: Expression, layout: Layout) -> Function:
     """Compile `expression` into a function of a row and a context.
 
-    Subexpressions that do not depend on the row are evaluated once per run. A top-level expression without a row, such
-    as a lookup key or a VALUES cell, is rarely evaluated twice, so it is not cached.
+    Subexpressions that do not depend on the row are evaluated once per run, and cached. The exception is a whole
+    expression with an empty layout, such as a lookup key or a VALUES cell, which is rarely evaluated twice.
     """
     yield_point()
     compiler = _COMPILERS.get(type(expression))

@@ -1,8 +1,8 @@
 """Determines what an expression's value depends on, and therefore how often a run must evaluate it.
 
-A row-independent subexpression is evaluated when it is first needed, and cached in `Run.computed`. A branch that no row
-takes therefore raises no error. User-defined functions are called every time, whatever their declared volatility,
-because they can send notices.
+In `WHERE day > now() - $1`, the right side is the same for every row. Such a subexpression is evaluated when it is
+first needed, and cached in `Run.computed`. It is not evaluated in advance, so a branch that no row takes raises no
+error. User-defined functions are called every time, whatever their declared volatility, because they can send notices.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Dependence(IntEnum):
 
 
 DEPTH_MAX: Final = 16
-"""Expressions nested deeper than this count as row-dependent. Every level is analyzed, so this keeps cost linear."""
+"""Expressions nested deeper count as row-dependent. The compiler asks at every level, so this keeps its cost linear."""
 _STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
 """The stable functions of these families read only the context that `Dependence.SESSION` covers."""
 _STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
@@ -100,6 +100,6 @@ def _of_function(oid: int) -> Dependence:
 
 
 def _of_text(oid: int) -> Dependence:
-    """Return what a type's text conversion depends on. Object names and enum labels use the catalog, and give ROW."""
+    """Return what a type's text conversion depends on. Types that look up names, as regclass and enums do, give ROW."""
     has_names = oid >= FIRST_USER_OID or type_by_oid(oid).name.startswith(("reg", "_reg"))
     return Dependence.ROW if has_names else Dependence.SESSION

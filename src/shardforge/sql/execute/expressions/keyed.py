@@ -90,7 +90,10 @@ def _sides(condition: Expression) -> tuple[list[Expression], list[Expression]] |
 
 
 def _are_steady(subjects: list[Expression]) -> bool:
-    """Whether evaluating each subject exactly once is unobservable. An AND can skip its later operands."""
+    """Whether it is safe to evaluate every subject exactly once per row.
+
+    The first must have no side effects. The others must be plain columns, because the AND might have skipped them.
+    """
     first, *later = subjects
     return not is_delicate(first) and all(isinstance(without_relabel(one), tree.ColumnRef) for one in later)
 

@@ -36,7 +36,7 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
     left = compile_expression(expression.left, layout)
     by_set = _is_membership(expression, found, element_type)
     key = None if not by_set or found.call in (operator.eq, operator.ne) else sort_key(element_type)
-    # The fields of anonymous records can have different types from the value's. Only comparing them detects that.
+    # Anonymous records are always compared one by one, because only that detects mismatched field types.
     depends = Dependence.ROW if element_type == oids.RECORD else dependence(array)
     if isinstance(array, tree.ArrayExpr) and not array.nested and array.elements:
         elements = array.elements

@@ -1,4 +1,4 @@
-"""Compiles `MayHold`, which tests whether a partition can contain rows that a statement is looking for."""
+"""Compiles `MayHold`, the run-time partition pruning test: can a partition contain rows with these values?"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compiles `PrefixBound`, which computes one bound of the range of strings that a pattern can match."""
+"""Compiles `PrefixBound`, which computes an index bound from a pattern's fixed prefix.
+
+For example, all matches of LIKE 'abc%' lie between 'abc' and 'abd'.
+"""
 
 from __future__ import annotations
 

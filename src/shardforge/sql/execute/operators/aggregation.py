@@ -1,11 +1,13 @@
 """Implements GROUP BY as hash aggregation. Each group has one state per aggregate.
 
-A batch is first split by group, and each aggregate then processes a group's rows in one call. Simple aggregates process
-the unsplit batch, because most groups have few rows in it.
+A batch is first split by group, and each aggregate then processes a group's rows in one call. If all aggregates are
+simple (`ByRow`), they process the unsplit batch instead, because most groups have few rows in it.
 
-When there is no memory for more groups, the rows of new groups spill to disk, partitioned by key, until the in-memory
-groups are finished. If the in-memory states keep growing, the rows of their groups spill too, and each such group is
-finished together with the partition that holds its rows.
+When memory is full, there are three remedies, in this order. Some aggregates *collect* their input rows in order to
+sort them, and if there are few groups, those rows spill as sorted runs. Next, the rows of new groups spill to disk,
+partitioned by key, and are aggregated after the in-memory groups. Finally, if the in-memory states keep growing,
+further rows of their groups spill too, and each of these groups is finished together with the partition that holds its
+rows.
 """
 
 from __future__ import annotations
@@ -142,7 +144,7 @@ class _Groups:
         return group[1]
 
     def _handed_over(self, key: Any) -> tuple[Row, list[Any]] | None:
-        """Remove and return a group that was started before its rows began to spill."""
+        """Remove and return a group that this or an outer level started in memory, before its rows began to spill."""
         group = self._found.pop(key, None)
         return self._outer._handed_over(key) if group is None and self._outer is not None else group
 

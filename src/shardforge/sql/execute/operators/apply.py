@@ -4,9 +4,10 @@ An uncorrelated subquery runs once per statement. A correlated one runs once per
 to a limit), or every time if it has side effects. ANY and ALL over key equalities use a hash set, which spills to files
 if memory is short.
 
-`Apply` runs the subquery for a whole batch of rows. `LazyApply` defers it: each row gets a *ticket*, which is the tuple
-of outer values that the subquery needs, and the subquery runs when an expression evaluates that ticket. A ticket is
-plain data, so it can pass through sorts, joins and spill files with its row.
+`Apply` runs the subquery for a whole batch of rows. `LazyApply` is for a subquery that must run only if evaluation
+reaches it, such as one in a CASE branch. It gives each row a *ticket*, which is the tuple of outer values that the
+subquery needs, and the subquery runs when an expression evaluates that ticket. A ticket is plain data, so it can pass
+through sorts, joins and spill files with its row.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _UNKNOWN = object()
 
 @dataclass(frozen=True, slots=True)
 class Collected:
-    """The rows that a subquery's test is applied to. For IN or NOT IN, `members` holds them as a set."""
+    """A subquery's rows, for a comparison such as `x > ANY (...)`. For IN and NOT IN, `members` is their set."""
 
     rows: Sequence[Row]
     members: Container[Any] | None = None
@@ -57,7 +58,7 @@ class Collected:
 
 
 class _Subquery:
-    """A subquery and its test, for outer rows with the given columns."""
+    """A subquery and its *test*, which compares an outer row with a subquery row, as `x = y` does for IN."""
 
     def __init__(self, node: nodes.Apply, inner: Operator, columns: tuple[ColumnId, ...]) -> None:
         layout = layout_of(columns)
@@ -330,7 +331,7 @@ class _TicketEvaluator:
 
     async def _result(self, ticket: Row, run: Run) -> Any:
         outer = run.outer
-        # A lateral join below can be in the middle of a row, so its outer columns must be restored.
+        # A lateral join in the source can be partway through a row whose values are in `run.outer`, so restore them.
         before = {column: outer[column] for column in self._apply.outer if column in outer}
         try:
             run.ahead = None
@@ -368,7 +369,7 @@ class _TicketEvaluator:
         reached = self._apply.reached
         try:
             return reached is None or bool(reached(row, run))
-        except QueryError:  # the expression itself raises the error if it gets this far
+        except QueryError:  # only prefetching is skipped: evaluating the row raises the error later
             return False
 
 

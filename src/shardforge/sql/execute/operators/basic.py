@@ -2,15 +2,16 @@
 
 `open(run)` returns a cursor over the rows of one execution (see `cursors`). An operator holds no per-execution state,
 so it can run several times concurrently. Each fetch has a *goal*: the number of rows that the consumer is certain to
-use. A cursor passes the goal on to its source if each source row produces at most one row. A source that reads from
-storage starts with a batch as small as the goal.
+use, such as 10 under LIMIT 10. A cursor passes the goal on to its source if each source row produces at most one row. A
+source that reads from storage starts with a batch as small as the goal.
 
 If the consumer can stop early (`Run.stops`), an operator with side effects processes no more rows than its goal
 (`as_needed`), and no operator buffers rows to fill a batch. Rows that are never fetched therefore have no side effects.
 If the order of side effects is observable (`Run.singly`), the operator processes one row at a time.
 
 System catalog rows are generated on demand, so a join can *narrow* a catalog scan: it passes down the key values of its
-other side, and only those rows are generated.
+other side, and only those rows are generated. For example, a join of one pg_class row with pg_attribute generates only
+that table's columns.
 """
 
 from __future__ import annotations
@@ -45,13 +46,16 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
 type Expectant = Callable[[list[Row], Run], Awaitable[None]]
-"""A callback that receives rows which later executions of an operator will probably return."""
+"""A callback that receives an operator's prefetched rows, so that its parent can prefetch for them in turn."""
 
 
 OF_FEW_SCHEMAS: Final = 1
 FEW_ROWS: Final = 2
 FEW_SCHEMAS: Final = 3
-"""The grades of `Operator.selective`. A few schema rows rank highest, because they also narrow a search by name."""
+"""The grades of `Operator.selective`, weakest first: all objects of a few schemas, a few rows, a few schema rows.
+
+Schema rows rank highest, because they also narrow a search by name.
+"""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -67,12 +71,12 @@ class Operator(ABC):
         """Whether its own processing of a row has side effects (`bind/effects.py`)."""
 
     def narrows(self, column: ColumnId) -> bool:
-        """Whether `narrow` is supported for this column, which makes the operator faster if few values are needed."""
+        """Whether `narrow` is supported for this column."""
         del column
         return False
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        """Limit the next execution to rows with these values, or with None lift the limit. Extra rows are allowed."""
+        """Let the next execution omit rows whose `column` is not in `values`. None removes the restriction."""
         raise AssertionError("it does not narrow")
 
     @abstractmethod
@@ -167,7 +171,7 @@ class ValuesScan(Operator):
         waits = may_wait(tuple(lists))
         self.has_effects = waits and has_effects(tuple(lists))
         self.single: Sequence[Expression] | None = lists[0] if len(self._rows) == 1 and not waits else None
-        """The expressions of the only row, if there is exactly one and it never waits."""
+        """The expressions of the only row, if there is exactly one and evaluating it never has to wait."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -319,7 +323,7 @@ class Materialize(Operator):
         return self._source.narrows(column)
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        if values is not None:  # never cleared, because another join may have narrowed another column
+        if values is not None:  # never cleared: another join may still narrow a different column
             run.memo[self._narrow] = True
         self._source.narrow(run, column, values)
 

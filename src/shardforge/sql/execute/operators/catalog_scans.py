@@ -1,8 +1,9 @@
 """Scans system catalog tables, looking up or generating only the rows that the conditions and joins need.
 
-Each execution collects the wanted column values, from its own conditions and from joins above it (`narrow`). It
-resolves them to a set of schemas or relations, and produces the rows for those. Extra rows are harmless, because the
-conditions are still evaluated above the scan.
+Catalog rows are derived from the catalog snapshot, so generating all of them is slow in a large database. Each
+execution therefore collects the wanted column values, from its own conditions (`attrelid = 16384`) and from joins above
+it (`narrow`). It resolves them to a set of schemas or relations, and produces the rows for those. Extra rows are
+harmless, because the conditions are still evaluated above the scan.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import picker
 
 _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
-"""psql's pattern for a name without wildcards."""
+"""The regular expression that psql sends for a name without wildcards, such as `^(orders)$`."""
 _LAST_ROWS: Final = "last rows"
 _SEARCHED: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
 """The column types by which cached rows can be looked up. For these, SQL equality matches Python equality."""
@@ -179,7 +180,9 @@ class VirtualScan(Operator):
         return {relation.id for schema in each(schemas) for relation in snapshot.relations_of_schema(schema)}
 
     def _prefers_index(self, wanted: list[Wanted], listed: int, total: int) -> bool:
-        """Whether an index over all relations is cheaper than enumerating those of the wanted schemas."""
+        """Whether the catalog table's own index (`find`) is cheaper than listing the relations of the wanted
+        schemas.
+        """
         if self._table.find is None or listed <= _LISTED_MAX:
             return False
         keys = {self._places[column] for column in self._keys}

@@ -57,7 +57,7 @@ class With(Operator):
         return _Announced(self, run)
 
     def announce(self, run: Run, own: ExitStack) -> Cursor:
-        """Register the CTEs and open the body. `own` closes the CTEs whose lifetime ends with the body."""
+        """Register the CTEs and open the body. CTEs that need not outlive the body are closed by `own`."""
         kept = own
         if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING can read the outermost CTEs
             changes, kept = run.memo[_CHANGES]
@@ -104,7 +104,8 @@ class CteRows:
 
     async def more(self, goal: int) -> list[Row] | None:
         """Compute and cache the next batch. Returns None at the end."""
-        if self._failure is not None:  # an earlier reader hit this error in a subquery whose value was not needed
+        # A lazily evaluated subquery hit this error earlier, and its value was not needed.
+        if self._failure is not None:
             raise self._failure
         if self._source is None:
             return None
@@ -136,7 +137,7 @@ class CteRows:
 
 
 async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> list[Row] | None:
-    """Fetch the next batch with `memo` installed, instead of the memo of the reader."""
+    """Fetch the next batch with `run.memo` set to `memo`, so that the source uses its own cached results."""
     outside, run.memo = run.memo, memo
     try:
         return await source.next(goal)
@@ -181,7 +182,7 @@ class _Recursion(Cursor):
         run, name = self._run, self._cte.name
         while True:
             if self._source is None:
-                self._memo = dict(run.memo)  # cached results are valid only for this working table
+                self._memo = dict(run.memo)  # a copy, because results cached in it hold only for this iteration
                 self._source = (self._cte.plan if self._last is None else self._step).open(run)
             if self._last is not None:
                 run.ctes[name] = self._last.batches()

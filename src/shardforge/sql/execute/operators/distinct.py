@@ -25,7 +25,7 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 _NUMBER = itemgetter(0)
 LEVELS_MAX: Final = 8
-"""The maximum depth of repartitioning. Keys that are still together at this depth have equal hashes."""
+"""The maximum depth of repartitioning. Keys that still share a partition then have equal hashes, and never split."""
 
 
 Keys = Callable[[list[Row]], Sequence[Any]]
@@ -40,7 +40,11 @@ def _has_room(account: Account, new_keys: list[Any]) -> bool:
 
 
 class _FirstRows:
-    """Finds the first row of each key: immediately while the keys fit in memory, and by spilling rows after that."""
+    """Finds the first row of each key.
+
+    While the keys fit in memory, `of` returns such rows immediately. After that, rows with unseen keys are spilled, and
+    `others` deduplicates them once the input has ended.
+    """
 
     def __init__(self, run: Run, account: Account, keys: Keys, level: int = 0) -> None:
         self._run = run
@@ -84,7 +88,7 @@ class _FirstRows:
 
 
 class Distinct(Operator):
-    """Returns the first row of each key. The key is `on`, in which case input order is kept, or else all columns."""
+    """Returns the first row of each key: the DISTINCT ON expressions (in input order), or else the whole row."""
 
     def __init__(self, source: Operator, on: Sequence[Expression], types: Sequence[int]) -> None:
         super().__init__(source.columns)
@@ -251,7 +255,7 @@ class _Counted:
         self._account.release()
 
     def kept(self, keys: Sequence[Any], rows: Sequence[Row]) -> list[Row]:
-        """Return the left rows already known to be in the result. All right rows must have been counted."""
+        """Return the left rows that are in the result, or spill them for `others`. Count all right rows first."""
         if self._lefts is not None:
             self._lefts.add(keys, list(zip(keys, rows, strict=True)))
             return []

@@ -1,4 +1,7 @@
-"""Implements set-returning functions, both in FROM and in the select list."""
+"""Implements set-returning functions, both in FROM (`FunctionScan`) and in the select list (`ProjectSet`).
+
+Several functions run *in lockstep*, as in ROWS FROM: output row n combines the n-th value of each function.
+"""
 
 from __future__ import annotations
 
@@ -183,7 +186,7 @@ def _first_fields(records: Iterable[Any]) -> Iterable[Any]:
 
 
 def _given_rows(index: int) -> SetFunction:
-    """Return the rows that a routine passes as a parameter, which are those of a transition table."""
+    """Return a source for a trigger's transition table, whose rows are passed as parameter `index`."""
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         rows = ctx.params[index] or ()
@@ -206,7 +209,8 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         given = [argument(row, ctx) for argument in arguments]
         records: Iterable[Any] = read(ctx.eval, *given)
-        if checks and not (call.strict and None in given):  # for a NULL argument, a row of NULLs means no record
+        # A strict call on NULL returns a row of NULLs, which is not checked.
+        if checks and not (call.strict and None in given):
             records = map(partial(checked, ctx), records)
         return records if len(call.columns) > 1 else (record[0] for record in records)
 
@@ -254,12 +258,16 @@ class ProjectSet(Operator):
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
         leading = tuple(takewhile(lambda output: not walk.has_set(output), outputs))
-        # If a set-returning call is nested in an expression, PostgreSQL runs the sets before any output.
+        # In `SELECT f(), g()`, where g returns a set, f runs before g. But if a set-returning call is nested in an
+        # expression, PostgreSQL starts all sets before it evaluates any output.
         are_bare = all(any(call is output for output in outputs) for call in sets)
         shows = sees(sets, observable(leading)) or sees(leading, observable(sets))
         count = len(leading) if are_bare and shows else 0
         self._leading, self._following = functions[:count], functions[count:]
-        """The outputs evaluated before a row's sets, because the order is observable, and the remaining outputs."""
+        """The outputs that are evaluated before a row's sets start, and the outputs evaluated afterwards.
+
+        `_leading` is empty unless side effects make the order observable.
+        """
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()

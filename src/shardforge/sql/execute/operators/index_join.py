@@ -1,8 +1,9 @@
 """Implements the index lookup join, which looks up the matches (*partners*) of a whole batch of left rows at once.
 
-A lookup by unique key is one multi-key read for the batch. Otherwise the spans of all left rows are read in one scan
-or, for a semi or anti join, in rounds until each row has a match. If batching is impossible, as with an inverted index,
-each left row gets its own cursor.
+Batching saves a round trip per row when the index is remote. A lookup by unique key is one multi-key read for the
+batch. Otherwise the index key ranges (*spans*) of all left rows are read in one scan. A semi or anti join needs only
+one match per row, so it reads a few entries of each span, and continues in rounds with the rows that are still
+unmatched. If batching is impossible, as with an inverted index, each left row gets its own cursor.
 """
 
 from __future__ import annotations
@@ -68,10 +69,11 @@ class IndexJoin(Operator):
 
 
 class _Ahead:
-    """Prefetches the matches for many executions of a join, which would each cost a round trip for remote data.
+    """Prefetches the matches for a join inside a correlated subquery, which runs once per outer row.
 
-    This applies to a join inside a correlated subquery. The left operator references this object instead of the join,
-    to avoid a reference cycle.
+    When the left side prefetches its rows for many outer rows, their matches are read in one request too, instead of
+    one round trip per execution. The left operator references this object instead of the join, to avoid a reference
+    cycle.
     """
 
     def __init__(self, right: TableScanOperator, right_nulls: Row | None, *, keeps_alone: bool) -> None:
@@ -84,7 +86,7 @@ class _Ahead:
     async def expect(self, lefts: list[Row], run: Run) -> None:
         """Prefetch the matches of left rows that were themselves prefetched."""
         if run.resumes:
-            return  # those executions can have a newer snapshot
+            return  # an SQL cursor can move to a newer snapshot before it uses the matches
         keys = [self._right.access.key(row, run) for row in lefts]
         found = await _partners_by_key(self._right, keys, run)
         run.subqueries[self] = found

@@ -39,7 +39,7 @@ PROBE_ROWS = limits.declare(__name__, "PROBE_ROWS", 64, small=2)
 NARROWING_MAX = limits.declare(__name__, "NARROWING_MAX", 500, small=2)
 """The maximum number of rows on one side whose keys are used to narrow a catalog scan on the other."""
 PARTNERS_MAX = limits.declare(__name__, "PARTNERS_MAX", 64, small=2)
-"""If no key has more rows than this, a portion of left rows is joined without yielding."""
+"""If no key has more right rows than this, PROBE_ROWS left rows are joined at once, without a yield point."""
 KEY_BYTES = 110
 """The hash table's memory per key: one entry and one list of rows."""
 
@@ -254,7 +254,7 @@ class HashJoin(_Join):
         super().narrow(run, column, values)
 
     def _begins_right(self, run: Run) -> bool:
-        """Whether the right side narrows the left side. The answer is the same for all executions in a run."""
+        """Whether the right side is read first and narrows the left. The answer is constant within a run."""
         if not self._to_left:
             return False
         is_better = self._right.selective >= max(self._left.selective, OF_FEW_SCHEMAS)

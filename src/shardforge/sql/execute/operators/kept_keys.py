@@ -1,8 +1,9 @@
-"""Tests whether a source has a row with a given key, for an EXISTS that no index supports.
+"""Tests whether a source has a row with a given key, for a correlated EXISTS that no index supports.
 
-The keys read so far are cached in a set for the whole statement. The source is read only until the wanted key appears,
-so a few outer rows with early matches cost no more than they would without the set. No cursor stays open between outer
-rows. Instead the source is restarted, and each pass reads several times as far as the previous one.
+For `EXISTS (SELECT FROM t WHERE t.k = outer.k)`, rescanning t for each outer row is quadratic, and hashing all of t is
+wasteful if there are few outer rows. So t is read only until the wanted key appears, and the keys read so far are
+cached in a set for the whole statement. No cursor stays open between outer rows. If a key is not in the set, the source
+is restarted, and each pass reads several times as far as the previous one, which bounds the repeated work.
 """
 
 from __future__ import annotations
@@ -59,9 +60,9 @@ class KeptKeys(Operator):
         return key in known.keys or (not known.is_complete and await self._read(known, key, run))
 
     async def _read(self, known: _Known, key: Any, run: Run) -> bool:
-        """Read further than before, and at least until `key` is found (any row, if None).
+        """Reread the source, further than before and at least until `key` appears. Return whether it did.
 
-        Return whether it is found.
+        If `key` is None, any row counts as a match.
         """
         least, count, is_found = max(known.count * _GROWTH, self._first), 0, False
         cursor = self._source.open(run)

@@ -1,11 +1,13 @@
 """Implements FOR UPDATE and the other locking clauses, which lock each row before it is returned.
 
 If a row was modified after the statement's snapshot, the statement is retried with a new snapshot (`Restart`). It keeps
-its locks, so the retries terminate. The top level collects all rows of such a statement before it returns any. An SQL
-cursor has already returned rows, so only its scan restarts, and skips those rows.
+its locks, so those rows cannot change again and the retries terminate. To make a retry possible, the executor collects
+all rows of a locking statement before it returns any. An SQL cursor has already returned rows, so only its scan
+restarts, and skips those rows.
 
-SKIP LOCKED omits the rows that another transaction holds. If reading ahead has no side effects, several candidates are
-sent to the leader at once (`txn/first_free.py`).
+SKIP LOCKED omits the rows that another transaction holds. Trying one row at a time would cost a round trip per skipped
+row. So if reading ahead has no side effects, several candidates are sent to the shard's leader, which locks the first
+free ones (`txn/first_free.py`).
 """
 
 from __future__ import annotations
@@ -38,11 +40,14 @@ class Restart(Exception):  # noqa: N818 - not an error: the statement is retried
 
 
 class Choices:
-    """The rows that SKIP LOCKED has chosen across a statement's attempts. Only the last attempt's stay locked."""
+    """Tracks the rows that SKIP LOCKED locks across a statement's retries.
+
+    A retry can choose different rows. Those that only earlier attempts chose are released at the end.
+    """
 
     def __init__(self) -> None:
         self._before: dict[bytes, HeldLock | None] = {}
-        """The lock that the transaction held on each of them before the statement."""
+        """For each chosen row, the lock that the transaction held on it before the statement, if any."""
         self._wanted: set[bytes] = set()
         self._again = False
         self.reads_ahead = True
@@ -129,7 +134,7 @@ class LockRows(Operator):
         """
         transaction = run.transaction
         keys = candidates_among(transaction, [row[self._keys[0]] for row in rows])
-        if len(keys) < min(count, len(rows)):  # `lock` can contact several shards concurrently
+        if len(keys) < min(count, len(rows)):  # too few for one request, and `lock` can contact shards concurrently
             return []
         decided = await lock_first(transaction, keys, self._strength, count)
         choices: Choices | None = run.memo.get(Choices)
@@ -155,7 +160,7 @@ class LockRows(Operator):
 
 
 class _Locked(Cursor):
-    """Locks only as many rows as will be fetched, because the others must stay unlocked."""
+    """Locks only as many rows as the consumer will fetch, because rows beyond a LIMIT must stay unlocked."""
 
     def __init__(self, operator: LockRows, source: Cursor, run: Run) -> None:
         self._operator = operator

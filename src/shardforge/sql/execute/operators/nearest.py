@@ -1,8 +1,8 @@
-"""Finds the rows nearest to a point, using an index that orders points by x coordinate.
+"""Finds the rows nearest to a point (`ORDER BY p <-> point LIMIT k`), using an index ordered by x coordinate.
 
-The first step samples rows that are adjacent to the point in the index. If k rows are wanted, the k-th smallest
-distance in the sample bounds the distance of every result row. The second step reads the strip that extends that far to
-the left and right. For 100,000 rows, that is a few thousand.
+The first step samples rows that are adjacent to the point in the index. The k-th smallest distance in the sample bounds
+the distance of every result row. The second step reads the vertical strip that extends that far to the left and right
+of the point, and a sort above picks the k nearest. In a table of 100,000 rows, this reads a few thousand.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 
 def value_ahead(operand: Function, run: Run) -> Any:
-    """Evaluate the distance operand early, or return None on an error.
+    """Evaluate the value that distances are measured from, before reading any row. Returns None on an error.
 
-    The sort above raises that error if any row qualifies.
+    The sort above evaluates it again, and raises the error only if some row qualifies.
     """
     try:
         return operand((), run)
@@ -64,7 +64,10 @@ class NearestRows(Operator):
         return _Nearest(self, self._whole, run)
 
     async def candidates(self, run: Run) -> Cursor | None:
-        """Open a cursor over pairs that include the nearest rows, or return None if no row can match."""
+        """Open a cursor over stored (key, value) pairs that include the nearest rows.
+
+        None means that no row matches.
+        """
         strip = await self._strip_around(run)
         return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
 

@@ -1,7 +1,9 @@
-"""Finds the rows whose text is most similar to a given text, using a trigram index.
+"""Finds the rows most similar to a text (`ORDER BY t <-> 'text' LIMIT k`), using a trigram index.
 
-A row's distance is at least the fraction of the given text's trigrams that the row lacks. Rows are therefore fetched in
-descending order of shared trigrams, until no remaining row can be as near as the last wanted one.
+The index shows how many of the text's trigrams each row has. A row's distance is at least the fraction of them that it
+lacks. Rows are therefore fetched in descending order of shared trigrams, until no remaining row can be as near as the
+k-th nearest so far. Rows that share no trigram are not found in the index, so a table scan supplies them if needed. A
+sort above orders the result.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from shardforge.sql.plan.nodes import NearestScan
 _ROUNDING: Final = 1e-6
 """A tolerance for rounding, because distances have single precision."""
 _COUNT_BYTES: Final = 100
-"""The memory for one row's count, excluding the bytes of its key."""
+"""The memory for one entry of the per-row trigram counts, excluding the bytes of its key."""
 
 _Candidates = list[tuple[float, list[bytes]]]
 """Batches of row keys, each with a lower bound on its rows' distances. The nearest batch is last."""

@@ -1,8 +1,9 @@
-"""Selects candidates for the rows whose vectors are nearest to a given one. A sort above orders them.
+"""Selects the candidates for `ORDER BY vector <-> given LIMIT k`. A sort above orders them.
 
 An exact search reads all rows, computes their distances a batch at a time, and passes on the few that can be among the
-nearest. With an index, the input runs only over the rows that the index proposes. If too few of them satisfy its
-conditions, it runs again over more rows, until an exact search would be cheaper.
+nearest. With an approximate index, `NearestVectors` asks the index for row keys, and runs its input plan over only
+those rows: `VectorRows`, the scan in that plan, takes the keys from `Run.memo`. If too few rows pass the input's
+conditions, this repeats with more keys, until an exact search would be cheaper.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
 
 SPARE_ROWS: Final = 4
-"""Extra rows to request from the index. The last one only shows how far the search has reached."""
+"""Extra rows to request from the index. The last one serves only to show the distance that the search has covered."""
 BREADTH_FACTOR: Final = 4
 """A search keeps this multiple of `hnsw.ef_search` candidates. They are cheap relative to the whole statement."""
 DEFAULT_BREADTH: Final = 40 * BREADTH_FACTOR
@@ -159,7 +160,7 @@ def _breadth(index: Index, run: Run) -> int:
 
 
 def _exact_cost(scan: nodes.VectorScan, size: int, share: float) -> float:
-    """Estimate the cost of an exact search, in rows fetched by key. Another index can reduce it."""
+    """Estimate the cost of an exact search, in rows fetched by key. An index for the conditions can reduce it."""
     whole = size / FETCH_COST
     if scan.race is not None:
         return min(whole, share * size)

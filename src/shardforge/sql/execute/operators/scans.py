@@ -56,7 +56,10 @@ class TableScanOperator(Operator):
         self._expectant: Expectant | None = None
 
     def _without_search(self) -> ScanCondition | None:
-        """Return the residual condition for executions in which an inverted index is exact, or None if it never is."""
+        """Return the scan's condition without the predicate that an inverted index searches for.
+
+        It is used when the index's answer is exact and needs no recheck. Returns None if that is never the case.
+        """
         inverted, node = self.access.inverted, self.node
         if inverted is None or inverted.may_settle is None or node.condition is None:
             return None
@@ -64,9 +67,7 @@ class TableScanOperator(Operator):
         return ScanCondition(replace(node, condition=walk.conjunction(rest)))
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
-        """Return the builder of remote filters, or None unless the scan reads primary index spans and can
-        filter them.
-        """
+        """Return the builder of filters for remote shards. Only a range scan of the primary index can have one."""
         node, access = self.node, self.access
         if not access.primary or node.access.point:
             return None
@@ -83,13 +84,13 @@ class TableScanOperator(Operator):
         if maker is None:
             return None
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
-            return None  # each span would be read up to its first matching row
+            return None  # with a filter, each span would be read until it has a match, however far that is
         sieve = self.access.sieve
         onward = None if sieve is None else sieve.onward
         return RemoteFilter(lambda: maker.make(run), onward, lambda rows: self._count_filtered(rows, run))
 
     def _count_filtered(self, rows: int, run: Run) -> None:
-        """Count remotely filtered rows in statistics, but not in the run's budget: they cost this process nothing."""
+        """Count the rows that remote shards filtered out in the statistics, but not as work done by this process."""
         run.exec.keys_read += rows
         run.exec.usage.of(self.access.used).rows_read += rows
         self.access.read += rows
@@ -254,7 +255,7 @@ class Correlated:
 
 
 def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> bool:
-    """Whether the scan's key or spans depend on the given columns, and can be computed at any time."""
+    """Whether the scan's key or spans depend on the given columns, and can be computed early, for prefetching."""
     access = scan.node.access
     if access.whole or access.searches or (access.point and not scan.access.single):
         return False

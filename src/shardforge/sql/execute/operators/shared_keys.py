@@ -1,6 +1,8 @@
-"""Checks FOR KEY SHARE at REPEATABLE READ and SERIALIZABLE.
+"""Detects serialization failures of FOR KEY SHARE at REPEATABLE READ and SERIALIZABLE.
 
-That lock accepts a row that was updated after the snapshot, but only if the row's unique keys are unchanged.
+Stronger locks fail on any row that was updated after the snapshot. FOR KEY SHARE protects only the keys that a foreign
+key can reference, so it accepts such a row if its unique keys are unchanged. This module compares those keys in the
+row's newest version with the version in the snapshot.
 """
 
 from __future__ import annotations
@@ -40,7 +42,10 @@ async def check_keys_unchanged(held: Sequence[Locked], tables: Sequence[Table], 
 
 
 def _key_places(table: Table) -> list[int]:
-    """Return the offsets of the columns that a foreign key can reference. The row key cannot have changed."""
+    """Return the offsets of the columns that a foreign key can reference through a secondary unique index.
+
+    The primary key needs no check: both versions are stored under it.
+    """
     whole = [index for index in table.indexes[1:] if index.admits_once and index.predicate is None]
     keys = [[part.column_id for part in index.columns] for index in whole]
     columns = {attnum for key in keys if all(key) for attnum in key}

@@ -1,7 +1,7 @@
 """Implements ORDER BY and LIMIT.
 
-A sort under a small LIMIT (its `top`) keeps only the best rows so far. Any other sort reads all rows, and becomes an
-external merge sort if they do not fit in memory.
+Under a small LIMIT, a top-N sort keeps only the best rows so far. (`top` is the pair of LIMIT and OFFSET expressions.)
+Any other sort reads all rows, and becomes an external merge sort if they do not fit in memory.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class _SortKey:
         return (1, Descending(value) if self._descending else value)
 
     def size(self, row: Row, ctx: Any) -> int:
-        """Return the memory of a row's key, including what the value caches to compute it, such as a jsonb tree."""
+        """Return the memory of a row's sort key, including data that computing it caches, such as a parsed jsonb."""
         value = self._value(row, ctx)
         if value is None or self._transform is None:
             return size_of(value)
@@ -187,7 +187,7 @@ class _SortKey:
 
 
 class _FirstRows:
-    """A top-N sort. The first key alone eliminates most rows, and only the remainder is sorted."""
+    """A top-N sort. A row whose first key sorts after that of the N-th best row so far is dropped without sorting."""
 
     def __init__(self, source: Operator, keys: Sequence[tree.SortKey]) -> None:
         self._width = len(source.columns)
@@ -207,9 +207,9 @@ class _FirstRows:
         """Return the first `wanted` rows of a cursor, with ties in input order, and close the cursor."""
         order = self._order
         best: list[Row] = []
-        uncounted: list[Row] = []  # accounted for at the next batch, so small queries skip accounting
+        uncounted: list[Row] = []  # charged when the next batch arrives, so one batch needs no accounting
         last: Row | None = None
-        # Even without a spill, for batched output.
+        # Without a limit, always use the external sorter, which returns its output in batches even if nothing spills.
         spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:

@@ -1,8 +1,11 @@
 """Evaluates window functions over presorted input, returning each row as soon as its values are final.
 
-The rows read so far are evaluated as if the partition ended there, and those whose values no later row can change
-(*settled* rows) are returned. This is repeated each time the row count doubles, so a whole partition costs at most
-three times as much. A partition that has spilled to a file is evaluated only when it ends.
+This lets a LIMIT above the window stop without reading the whole partition. The rows read so far are evaluated as if
+the partition ended there, and those whose values no later row can change (*settled* rows) are returned. For example,
+row_number() is settled at once, and lead(x, 2) once two more rows have arrived.
+
+The evaluation is repeated each time the row count doubles, so a whole partition costs at most three times as much as a
+single evaluation. A partition that has spilled to a file is evaluated only when it ends.
 """
 
 from __future__ import annotations

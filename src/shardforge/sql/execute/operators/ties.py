@@ -1,6 +1,8 @@
-"""Sorts or groups input that is already ordered by some of the keys.
+"""Implements incremental sorting and grouping, for input that is already ordered by some of the keys.
 
-The inner operator runs once per *stretch*, which is a run of consecutive rows that are equal in those keys.
+A *stretch* is a run of consecutive rows that are equal in those keys, and the inner operator (the sort or grouping)
+runs once per stretch. For ORDER BY a, b over an index on a, each value of a is sorted separately, so the first rows are
+returned before the whole input is read.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Implements window functions. Rows are sorted by partition and order, and each is given its peers and its frame.
+"""Implements window functions. Rows are sorted by partition and order, and evaluated one partition at a time.
 
-Aggregates over a frame that only grows, because it starts at the start of the partition, are accumulated incrementally.
-Other frames are recomputed for each row. *Late arguments* are arguments with side effects, which are evaluated only
-when a frame reaches their row (`window_arguments`).
+Each row has *peers*, the rows that sort equal to it, and a frame. The common aggregates are accumulated incrementally
+if the frame only grows, because it starts at the start of the partition. Otherwise the aggregate is recomputed for each
+frame. *Late arguments* are arguments with side effects, which are evaluated only when a frame reaches their row
+(`window_arguments`).
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ class Window(Operator):
         if call.order_by:
             raise QueryError("aggregate ORDER BY is not implemented for window functions", "0A000")
         compiled, frames = accumulator(call, layout), self._frames
-        # Only these aggregates are incremental. Others mutate their state, so it cannot be finalized and continued.
+        # Only these aggregates are incremental. The state of the others cannot take more rows once it is finalized.
         growing = frames.growing and call.name in (
             "count",
             "sum",
@@ -221,7 +222,7 @@ def _one_by_one(portions: Iterable[Sequence[Row]]) -> Iterator[Sequence[Row]]:
 
 
 def _rows_at_once(rows: Sequence[Row]) -> int:
-    """Return an aggregate's batch size. Rows read from a file can be wide and need new memory, so it is smaller."""
+    """Return how many rows to aggregate per call: fewer if they come from a file, since reading allocates memory."""
     return BATCH_ROWS if isinstance(rows, list) else ROWS
 
 

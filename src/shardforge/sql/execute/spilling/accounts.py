@@ -1,8 +1,9 @@
 """Accounts for the memory of statements against `sql.work_memory` and against the budget of their process.
 
 There are three levels: each operator has an `Account`, the accounts of a statement share an `Allowance`, and all
-allowances draw on the process's `Budget` in steps of STEP_BYTES. If the budget is low, operators spill earlier. Rows
-that cannot be spilled wait for memory, and fail if none is freed.
+allowances draw on the process's `Budget` in steps of STEP_BYTES. An operator charges rows that it can spill with
+`keep`, and spills when its account is full, which happens earlier if the budget is low. It charges rows that cannot be
+spilled with `hold`, which waits for other statements to free memory, and fails if they do not.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Spill, SpillFile
 
 KEPT_BYTES_MAX: Final = limits.declare(__name__, "KEPT_BYTES_MAX", 1 << 50, small=300)
-"""An operator always spills above this size.
+"""An operator always spills above this size. The default is effectively unlimited.
 
-Lowering it forces spilling. Unlike a tiny `sql.work_memory`, that never fails rows that cannot be spilled.
+Tests lower it to force spilling. A tiny `sql.work_memory` would do that too, but would also fail statements whose rows
+cannot be spilled.
 """
 
 
@@ -38,7 +40,7 @@ class Allowance:
     def __del__(self) -> None:
         if self._drawn:  # the garbage collector can run on another thread, so do not wake waiters
             self.budget.statements -= self._drawn
-            self._drawn = 0  # a spool's finalizer can run after this one
+            self._drawn = 0  # a spool's finalizer can still call `abandon`, and must not release it twice
 
     def add(self, size: int) -> None:
         """Add `size` bytes to the usage. `size` can be negative."""
@@ -142,9 +144,10 @@ class Account:
 
     @property
     def is_full(self) -> bool:
-        """Whether the operator must spill. Each operator can keep a small amount, regardless of the others.
+        """Whether the operator must spill.
 
-        An operator can keep no more than the budget has left, so that later operators also find memory.
+        It must if the statement has used three quarters of its limit, or if the operator holds more than the budget has
+        left, which reserves memory for later operators. A small account is exempt from both rules.
         """
         if self._size > KEPT_BYTES_MAX:
             return True

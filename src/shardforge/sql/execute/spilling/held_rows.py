@@ -1,8 +1,8 @@
 """Holds rows that outlive the execution that produced them, for cursors, loops and set-returning functions.
 
-A few rows are kept in a plain list. More are kept in a `Spool`, a list that can spill to a file, with its own memory
-account. Code that receives such rows as a `Sequence` must therefore read them with `batches_of`, and release them with
-`let_go`.
+A few rows are kept in a plain list. More are kept in `HeldRows`, a `Spool` (a list that can spill to a file) with its
+own memory account. Code that receives a `Sequence` of rows can get either form, so it must read them with `batches_of`,
+and release them with `let_go`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class HeldRows(Spool):
             raise
 
     def _check_intact(self) -> None:
-        if self._freed:  # a savepoint or an exception handler let the session continue after the error
+        if self._freed:  # a failed spill freed the rows, and the session recovered from that error
             raise QueryError("rows were lost when a temporary file could not be written", "58030")
 
     def completed(self) -> Sequence[Any]:
@@ -88,7 +88,7 @@ class HeldRows(Spool):
         return [row[:width] for rows in self.batches_at(numbers) for row in rows]
 
     def lend(self, readers: int) -> None:
-        """Adjust the number of readers that keep the rows alive after `close`."""
+        """Add `readers` (1 or -1) to the number of open views. The rows outlive `close` until it drops to zero."""
         self._lent += readers
         if self._closed and not self._lent:
             self._free()

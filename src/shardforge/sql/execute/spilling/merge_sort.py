@@ -130,8 +130,8 @@ class MergeSort:
                 is_behind = end < heads[number] if number < first else not heads[number] < end
                 if is_behind:
                     continue
-                # For stability, later runs' rows must follow equal rows of the first run, whose next block can have
-                # more.
+                # Rows equal to `end` are taken from earlier runs, but not from later ones: for stability, those must
+                # wait for any equal rows in the next block of run `first`.
                 cut = (bisect_right if number < first else bisect_left)(block, end, key=key)
                 due += block[:cut]
                 del block[:cut]

@@ -1,5 +1,8 @@
 """Implements a set of keys that can spill to disk, and still answers membership queries immediately.
 
+For example, a recursive UNION must know whether a row is new before its next step, so it cannot defer spilled keys to
+the end as hash partitioning does.
+
 The newest keys are in memory. The others are in files sorted by hash, so a lookup reads one block per file. A Bloom
 filter avoids that read for most new keys. Membership is exact: it compares keys, not just hashes.
 """
@@ -28,7 +31,7 @@ BLOCK_BYTES: Final = 16 * 1024
 BLOCKS_READ: Final = 16
 """The number of blocks in one read."""
 KEYS_COUNTED: Final = 16
-"""New keys are accounted for in groups of this size, because a recursion can add just one per step."""
+"""New keys are charged to the account in groups of this size, because a recursive CTE can add one key per step."""
 FILTER_BYTES_MAX: Final = 8 * 1024 * 1024
 
 

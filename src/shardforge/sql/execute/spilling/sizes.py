@@ -20,7 +20,7 @@ POINTER_BYTES: Final = 8
 MEMBER_BYTES: Final = 40
 """The overhead of one dictionary entry."""
 SHORT: Final = 64
-"""A string up to this length is counted as ASCII, which saves a call."""
+"""A string up to this length is assumed to use one byte per character, which saves calling `getsizeof`."""
 SAMPLE: Final = 256
 """The approximate number of items sampled from a longer array or object."""
 VALUES_A_TURN: Final = 4096
@@ -93,7 +93,7 @@ def _opened(value: Any) -> tuple[int, list[Any], int]:
         return 2 * HEADER_BYTES, value.forms(), 1
     if isinstance(value, Array):
         return 3 * HEADER_BYTES, [value.elements], 1
-    kind = type(value)  # long lists and objects override methods, which compiled code would bypass after `isinstance`
+    kind = type(value)  # compiled `isinstance` would bypass the overrides of list and dict subclasses
     if issubclass(kind, dict):
         count = len(value)
         step = count // SAMPLE + 1
@@ -103,4 +103,4 @@ def _opened(value: Any) -> tuple[int, list[Any], int]:
         count = len(value)
         step = count // SAMPLE | 1  # odd, so as not to sample only the NULLs of a regular pattern
         return HEADER_BYTES + POINTER_BYTES * count, [value[place] for place in range(0, count, step)], step
-    return getsizeof(value), [value.key] if hasattr(kind, "key") else [], 1  # a sort key that wraps another
+    return getsizeof(value), [value.key] if hasattr(kind, "key") else [], 1  # `key`: a wrapping sort key

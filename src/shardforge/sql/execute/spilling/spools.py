@@ -25,7 +25,10 @@ from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
 from shardforge.storage.spill import Spill
 
 LOOKUP_PART: Final = 4
-"""Each key set or group gets a separate quarter of the limit, because it would be slow if lists left it no room."""
+"""Each key set, and each group from `groups`, has its own allowance of the limit divided by this number.
+
+If it shared the lists' allowance, they could leave it no memory, which would make it very slow.
+"""
 
 
 class Spools:
