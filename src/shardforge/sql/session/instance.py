@@ -82,7 +82,7 @@ class Instance:
     usage: Usage = field(default_factory=Usage)
     """The usage counters of tables and indexes."""
     remembered: int = 0
-    """The number of per-relation entries that remained after the last cleanup by `ddl/leftovers.py`."""
+    """The number of cached per-relation entries after the last cleanup of dropped relations (`ddl/leftovers.py`)."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that exceed their memory limit."""
     budget: Budget = field(default_factory=Budget)
@@ -106,7 +106,10 @@ class Instance:
     stale_store: StaleStore | None = None
     """The same object as `store` if this instance reads at closed timestamps, otherwise None."""
     standby: bool = False
-    """Whether this instance serves stale reads because the node has no quorum, regardless of session settings."""
+    """Whether this instance serves stale reads because the node has no quorum, regardless of session settings.
+
+    This is unrelated to a standby cluster, which applies the commits of a primary cluster.
+    """
     knows_role: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once this process has read the cluster's role (primary, standby or demoted). Clients cannot write before."""
     has_settings: bool = False
@@ -133,7 +136,7 @@ class Instance:
     workers: Workers | None = None
     """The worker processes for bulk work."""
     announce_rows: Callable[[list[tuple[bytes, int]]], Awaitable[None]] | None = None
-    """Notifies the controller of rows about to be loaded, as sample keys, each with the data size up to that key."""
+    """Notifies the controller of an upcoming bulk load. Takes sample keys, each with the data size up to that key."""
     renewer: Renewer | None = None
     """The background job that refreshes table statistics."""
     upstreams: Upstreams | None = None

@@ -113,7 +113,7 @@ class Introspection:
         return {pid: one for process in found for pid, one in process.items()}
 
     def number_of(self, activity: Activity) -> int:
-        """Return the transaction number of a session. This session's own number is allocated on first use."""
+        """Return the id of a session's transaction as shown to SQL. This session's own id is allocated on first use."""
         if activity.pid == self.session.process_id and activity.xact_start is not None:
             return self.session.function_host.numbers.own()
         return activity.number or 0
@@ -141,7 +141,7 @@ class Introspection:
         return [one for process in wait_here(RECEIVING.ask_all(self.session.instance, None)) for one in process]
 
     def applied(self, subscription: int) -> Applied:
-        """The durable state of a subscription."""
+        """Return the persisted progress of a subscription."""
         return decode_applied(wait_here(self.session.coordinator.read_latest(applied_key(subscription))))
 
     def subscribed(self, subscription: int) -> dict[int, int | None]:

@@ -91,7 +91,7 @@ class Process:
         self.keeps_time = False
         """Whether the transaction's start time is already fixed, although the transaction may not have begun.
 
-        This happens when its statements arrive one at a time.
+        Parsing input such as 'now' needs that time before the first statement runs (`SessionState.keep_time`).
         """
         self.lock_owner = LockOwner(process_id)
         """The transaction's table locks."""

@@ -128,10 +128,11 @@ class Session(TransactionControl):
         is_first = self.status == "I" and not self.has_implicit_transaction
         self.transaction()  # deadlock detection needs a transaction to follow
         await lock_tables(self, prepared.locks)
-        if is_first:  # a statement can be retried, or commit by itself, only if it is the whole transaction
+        # End the transaction that only waited: a statement can be retried, or commit by itself, only if it is first.
+        if is_first:
             before = self.has_lasting_effects, self.has_committed
             await self.finish_implicit()
-            self.has_lasting_effects, self.has_committed = before  # the transaction only waited
+            self.has_lasting_effects, self.has_committed = before  # committing after a mere wait is no effect
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """Look up a statement in the plan cache, by its exact text or by its text with the literals removed."""
@@ -193,7 +194,7 @@ class Session(TransactionControl):
         return partition_plans.with_partitions(self, prepared, values, catalog)
 
     async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
-        """Lock a partition missing from a running INSERT's plan, and plan it unless the `known` plan is still valid."""
+        """Lock a partition that a running INSERT has not planned for, and plan it unless `known` is still valid."""
         return await late_partitions.reach(self, oid, known, updates=updates)
 
     def recorded[T](self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:

@@ -76,7 +76,7 @@ class SessionState(Process):
         self.has_lasting_effects = False
         """Whether the statement did something that rollback cannot undo: it committed, or changed a session lock."""
         self.irreversible_calls = 0
-        """The number of calls whose effects a retry of their statement could neither undo nor replay."""
+        """The number of function calls with effects that a retry of their statement could neither undo nor replay."""
         self.has_committed = False
         """Whether anything may have been committed since the session began, or since `forget_call`."""
         self.has_repeated_key = False
@@ -134,7 +134,7 @@ class SessionState(Process):
         self.adopt_transaction_defaults()
 
     def forget_call(self) -> None:
-        """Clear the state that could leak from one client call to the next, as far as that is free of cost."""
+        """Clear the state that could leak to the next user of a pooled session, where clearing it is cheap."""
         self.has_committed = self.has_repeated_key = False
         self.settings.forget_custom()
         self.routines.forget_portals()
@@ -404,7 +404,7 @@ class SessionState(Process):
         return self.coordinator.write_gate.hint if self.stale is None else self.stale.hint
 
     def needs_row_check(self) -> bool:
-        """Whether the session could see rows that a recovered standby has not yet verified."""
+        """Whether the session could see unverified rows on a standby cluster that may differ from its primary."""
         instance = self.instance
         if instance.check_rows is None or not self.passes_gate:
             return False
@@ -420,7 +420,7 @@ class SessionState(Process):
         return transaction if not checked_at or transaction.snapshot < checked_at else None
 
     async def check_rows(self) -> None:
-        """Raise 57P03 if the session would see rows that a recovered standby has not yet verified."""
+        """Raise 57P03 if the session would see unverified rows on a standby that may differ from its primary."""
         check = self.instance.check_rows
         if check is not None and self.needs_row_check():
             await check(self.instance, self._older_than_row_check())

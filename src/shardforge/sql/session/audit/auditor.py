@@ -122,7 +122,10 @@ class Auditor:
     # ---- statements ------------------------------------------------------------------------------
 
     def lets_pass(self, prepared: Prepared) -> bool:
-        """Whether a statement needs no line, and so may start outside `run`. Its routines may still be logged."""
+        """Whether a statement needs no log line, so that it can skip `run`.
+
+        Routines that it calls are still audited.
+        """
         if self._has_lines(prepared):
             return False
         self._begin(_Statement(prepared.text))
@@ -188,7 +191,7 @@ class Auditor:
         session, policy = self._session, self._policy
         try:
             if self._has_lines(prepared):
-                # A stale plan may refer to different tables than its replacement, which is logged at admission.
+                # An outdated plan may use other tables than the new plan will, so it is logged after replanning.
                 is_final = session.is_fresh(prepared) and not session.instance.catalog.has_pending_ddl()
                 if is_final:
                     session.check_privileges(prepared)
@@ -217,7 +220,7 @@ class Auditor:
         if may_refuse:  # rollback cannot undo every command, so first check that the log is writable
             await self._audit_log.admit()
             await self._audit_log.confirm()
-        fields = self._fields(statement)  # the command may change the role and the policy
+        fields = self._fields(statement)  # captured first, as the command may change the role or policy
         try:
             outcome = await proceed(declined=False)
         except BaseException as error:
@@ -289,7 +292,7 @@ class Auditor:
             lines = self._write(self._policy, new, self._fields(statement))
             await self._audit_log.confirm()
             statement.lines = statement.lines or lines
-            statement.logged.update(new)  # only now, or a routine could catch the error and retry unlogged
+            statement.logged.update(new)  # not earlier, or a routine could catch a log error and retry unlogged
 
     def _log_refusal(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
         if new := [entry for entry in entries if entry not in statement.logged]:

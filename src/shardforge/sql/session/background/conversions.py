@@ -1,7 +1,8 @@
 """A job that converts catalog definitions stored by earlier releases, after an upgrade or a restore.
 
 It runs on the controller, the process that manages the cluster. It wakes when a catalog change may need conversion, and
-converts each object in its own transaction. An object that no longer binds is reported in the log.
+converts each object in its own transaction. If an object's stored SQL no longer binds (its names or types cannot be
+resolved), the job logs a warning that asks the operator to replace or drop it.
 """
 
 from __future__ import annotations

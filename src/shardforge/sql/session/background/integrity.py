@@ -1,7 +1,8 @@
 """Runs the integrity check (`sql.ddl.integrity`) on the tables of all databases, each at its own snapshot.
 
-DDL that waits for a table lock blocks all writers queued behind it. The first attempt therefore releases its table
-locks as soon as it has a snapshot. Later attempts, which are needed only if DDL intervenes, keep their locks.
+The check compares a table's constraints and indexes with its rows, which can take long. If it held its table locks
+throughout, DDL would wait for them, and all writers would queue behind that DDL. The first attempt therefore releases
+its locks as soon as it has a snapshot. Later attempts, which are needed only if DDL intervenes, keep their locks.
 
 Invariant: findings are reported only if the definitions were the same before the snapshot and after the last read. This
 matters because the keys of a dropped index or a truncated table are removed regardless of open snapshots.
@@ -35,7 +36,7 @@ _SETTINGS: Final = {
     "default_transaction_isolation": "repeatable read",
     "default_transaction_read_only": "on",
     "lock_timeout": "30s",
-    "row_security": "off",  # a function that would see filtered rows fails instead
+    "row_security": "off",  # a function fails instead of seeing rows filtered by a policy
 }
 _INHERITED: Final = ("search_path", "timezone", "datestyle", "intervalstyle", "default_text_search_config")
 """Cluster and database defaults that can affect the result of a user-defined function."""

@@ -1,8 +1,9 @@
 """Determines in the background which ICU library built the keys of older indexes (`sql.ddl.indexes.libraries`).
 
-A table is *unchecked* while the catalog does not record that library for some of its keys. Every process watches the
-catalog for such tables, because each process may have different libraries. The first process that finds a matching
-library records it in the catalog for all processes.
+The index keys of collated text depend on the version of ICU, so an index works only with a library that produces the
+same keys. A table is *unchecked* while the catalog does not record the library for some of its keys. Every process
+watches the catalog for unchecked tables, because each process may have different libraries. The first process that
+finds a matching library records it in the catalog for all processes.
 
 Invariant: as soon as a process sees an unchecked table, its statements on that table wait for the check. They wait on a
 process-local lock (`check_lock`), so `lock_timeout` and deadlock detection apply. The lock is not needed for
@@ -48,9 +49,10 @@ class LibraryChecks:
         self._running_limit = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._running: set[TableId] = set()
         self._unfit: dict[TableId, tuple[object, ...]] = {}
-        """Tables that match no library of this process.
+        """The tables whose keys match no ICU library of this process, each with its `_keys_of` at the time of the
+        check.
 
-        Each is rechecked only if its `_keys_of` differs from this value.
+        A table is checked again only after that value changes.
         """
         self._reported: dict[TableId, list[str]] = {}
         self._misplaced: set[int] = set()

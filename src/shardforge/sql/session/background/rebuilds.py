@@ -54,7 +54,7 @@ POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 10.0
 """Minimum backoff after a failure caused by the data. The backoff is ten times the attempt's duration if longer."""
 CALL_SECONDS: Final = 15.0
-"""Interval for sampling the running call of a user-defined function. The attempt fails if two samples see one call."""
+"""Interval for sampling the running user-defined function call. A call seen in two samples fails the attempt."""
 _FIRST_TIMEOUT_MS: Final = 200
 """Initial lock timeout: the job gives up before deadlock detection could abort a user's DDL. Doubles per failure."""
 _TIMEOUT_MS_MAX: Final = 600_000
@@ -82,8 +82,8 @@ class _Steps:
     async def run[T](self, work: Callable[[Ddl], Awaitable[T]]) -> T:
         """Run `work` in its own transaction.
 
-        Raises 55P03 if it aborts to unblock a user's DDL, behind which other statements queue. Raises 54000 if a
-        function does not return, so that the job can move on to the other tables.
+        Aborts with 55P03 if its locks block a user's DDL, behind which other statements are queued. Aborts with 54000
+        if a user-defined function does not return, so that the job can move on to the other tables.
         """
         session, locks = self._open(), self._store.locks
 
@@ -310,7 +310,7 @@ async def _raise_revision(known: Database, ddl: Ddl) -> None:
 
 
 async def _rebuild(index: IndexId, steps: _Steps) -> None:
-    """Build a second copy of the index (its twin) and swap their entries.
+    """Build a second copy of the index (its twin), and swap the contents of the two.
 
     The twin is dropped even after a failure, so that writers do not have to maintain it.
     """
@@ -321,7 +321,7 @@ async def _rebuild(index: IndexId, steps: _Steps) -> None:
         await steps.run(lambda ddl: concurrently.start_writing(ddl, twin))
         await steps.run(lambda ddl: stale.fill_and_exchange(ddl, index, twin))
     except DatabaseError:
-        with suppress(DatabaseError):  # it is then cleaned up later as a leftover
+        with suppress(DatabaseError):  # a later round drops the leftover twin
             await _drop(twin, steps)
         raise
     await _drop(twin, steps)

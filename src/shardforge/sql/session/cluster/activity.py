@@ -1,4 +1,8 @@
-"""Collects one process's rows for pg_stat_activity and for the progress and replication views."""
+"""Collects one process's rows for pg_stat_activity and for the progress and replication views.
+
+A session that reads one of those views sends a `Question` (a request) to every process, and combines the responses. The
+private coroutines here are the handlers.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ _SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection
 def shown_query(session: Process, characters_max: int | None = QUERY_CHARACTERS_MAX) -> str:
     """Return a session's statement for display.
 
-    A subscription's connection string may contain a password, and is cut off.
+    The text is cut off before a subscription's connection string, which may contain a password.
     """
     query = session.query[:characters_max]
     if _SUBSCRIPTION.search(query) is None:
@@ -41,7 +45,7 @@ def shown_query(session: Process, characters_max: int | None = QUERY_CHARACTERS_
 
 
 class Doing(NamedTuple):
-    """The sessions of one process, and the lock waits in that process by transactions of any process."""
+    """One process's response for pg_stat_activity: its sessions, and the waits for its locks from any process."""
 
     sessions: list[tuple[Activity, int | None]]
     """Each session with its transaction id."""

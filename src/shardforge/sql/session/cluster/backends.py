@@ -20,7 +20,7 @@ from shardforge.sql.session.instance import Instance
 ENDING_SECONDS: Final = 1.0
 """How long a process waits for sessions to end before it reports that they are using a database."""
 AGAIN_SECONDS: Final = 0.1
-"""Polling interval for a session whose process cannot be asked to wait until the session ends."""
+"""Polling interval for the end of a session, used when a request to wait for it in its own process fails."""
 
 
 class Backends:

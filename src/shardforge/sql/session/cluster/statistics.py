@@ -61,9 +61,10 @@ def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
 
 
 class _Fetched[V]:
-    """A per-statement cache of values by id, which fetches only the ids that the statement needs.
+    """A per-statement cache of counters by relation, which fetches only the relations that the statement needs.
 
-    After repeated misses it fetches all values, so that the statement does not wait for other processes on every row.
+    After `_PARTS_MAX` cache misses it fetches the counters of all relations, so that the statement does not wait for
+    other processes on every row.
     """
 
     def __init__(self) -> None:

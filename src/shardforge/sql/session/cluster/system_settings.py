@@ -66,17 +66,19 @@ def lacks_rules(instance: Instance) -> bool:
 
 
 async def _read_altered(instance: Instance) -> None:
-    """Like `read_settings`, but after ALTER SYSTEM, when falling back to the previous settings is not allowed."""
+    """Like `read_settings`, but called after ALTER SYSTEM. If the read fails, the old copy no longer counts
+    as valid.
+    """
     try:
         await _read(instance)
     except StorageError as error:
-        if META_SHARD not in instance.store.coordinator.frozen:  # a frozen shard cannot have been written
+        if META_SHARD not in instance.store.coordinator.frozen:  # a frozen shard is read-only, so the copy is current
             instance.has_settings = False
         _do_without(instance, error)
 
 
 def _do_without(instance: Instance, error: StorageError) -> None:
-    """Continue without the row, and retry reading it. Meanwhile writes are accepted only if the role is known."""
+    """Continue without the corrupt row, and retry in the background. Writes are blocked if the role is unknown."""
     log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
     coordinator = instance.store.coordinator
     if instance.is_stale or META_SHARD in coordinator.frozen:  # in both cases all writes are already rejected

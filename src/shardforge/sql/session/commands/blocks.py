@@ -39,7 +39,7 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | Parked | None:
     """Run a statement without waiting, or up to its commit. Returns None, with no effect, if `run` is needed."""
     kind: str = node["kind"]
     if not session.in_block:
-        # A mode can be rejected after a query or on a follower, by which time the block would already have begun.
+        # Decline if setting a mode could fail (after a query, or in recovery): the block would already have begun.
         may_fail = "options" in node and (session.open_transaction is not None or session.in_recovery)
         return run_to_end(_begin, session, node) if kind in _BEGIN_TAGS and not may_fail else None
     if kind in (_SAVEPOINT, _RELEASE):

@@ -27,7 +27,7 @@ async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequ
         raise QueryError('language "sql" does not support inline code execution', "0A000")
     if language != "plpgsql":
         raise QueryError(f'language "{language}" does not exist', "42704")
-    await require_recent_catalog(session)  # the block's expressions do not pass admission individually
+    await require_recent_catalog(session)  # its expressions skip the per-statement catalog check
     await session.routines.do(options["as"])
     return Outcome("DO")
 

@@ -47,8 +47,8 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
 async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
     """Run `work` in its own transaction, and return its result.
 
-    `midway` means that more steps follow. A cancellation that arrives during the commit is then raised instead of
-    ignored.
+    `midway` means that more steps follow. A cancel request that arrives during the commit then stops the statement.
+    Otherwise it would be ignored.
     """
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))

@@ -97,7 +97,7 @@ async def _run_with_snapshot(
 ) -> Outcome:
     """Run a statement that takes the transaction's snapshot if none has been taken yet.
 
-    DO and CALL take the snapshot first, because their body runs at it. Other statements take it after locking their
+    DO and CALL take the snapshot first, because their body reads from it. Other statements take it after locking their
     tables, so that no DDL on those tables is newer than the snapshot.
     """
     if name in ("DoStmt", "CallStmt"):
@@ -109,7 +109,7 @@ async def _run_with_snapshot(
 
 
 def _run(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
-    if name == "UpdateStmt" and prepared.steps is None:  # not rewritten by rules
+    if name == "UpdateStmt" and prepared.steps is None:  # an UPDATE with neither a plan nor rules: pg_constraint
         return revalidation.run(session, prepared, params)
     function = _TABLE.get(name) or session.instance.features.statements.get(name)
     if function is not None:

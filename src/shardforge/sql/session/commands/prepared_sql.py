@@ -65,7 +65,7 @@ def executed(session: SessionState, node: Node, text: str) -> tuple[Prepared, li
     """The prepared statement that an EXECUTE names, and its values. Raises: 26000, 42601."""
     known = find(session, node["name"])
     target = session.refreshed(known)
-    if target is not known and session.overlay is None:  # the transaction's own DDL may be rolled back
+    if target is not known and session.overlay is None:  # do not keep a plan built on uncommitted DDL
         target = session.prepared[node["name"]] = replace(target, by_sql=known.by_sql)
     arguments = node.get("params", [])
     if len(arguments) != len(target.parameter_types):
@@ -114,7 +114,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     if locks and options & CURSOR_SCROLL:
         message = "DECLARE SCROLL CURSOR ... FOR UPDATE is not supported"
         raise QueryError(message, "0A000", detail="Scrollable cursors must be READ ONLY.", hint="Remove SCROLL.")
-    session.transaction()  # the cursor is closed with it, even if the query needs no transaction
+    session.transaction()  # ending the transaction closes the cursor, so one must exist
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
     prepared.take_miss(inner)
@@ -123,7 +123,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))
     if inner.executable is None or not inner.executable.has_effects:
-        await source.begin()  # the columnar copy fixes its read timestamp at the first fetch
+        await source.begin()  # start now: a columnar scan takes its read timestamp at the first fetch
     scroll, binary = not (options & CURSOR_NO_SCROLL or locks), bool(options & CURSOR_BINARY)
     session.cursors[name] = Cursor(
         name, source, session.account, scroll=scroll, hold=hold, statement=prepared.text, binary=binary

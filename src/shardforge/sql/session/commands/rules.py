@@ -1,4 +1,4 @@
-"""Runs, in order, the statements that rules have rewritten a statement into (see `preparing.rules`)."""
+"""Runs a statement that rules (CREATE RULE) have rewritten into a list of statements (see `preparing.rules`)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from shardforge.sql.session.state import SessionState
 
 
 async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    """Run the statements that replace the original one."""
+    """Run the replacement statements in order. The one marked `counts` supplies the row count of the command tag."""
     prepared = session.refreshed(prepared)
     session.check_privileges(prepared)
     await session.audit_use(prepared.kind, prepared.needs)

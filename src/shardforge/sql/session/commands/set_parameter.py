@@ -33,7 +33,7 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | None:
 async def run(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run any form of SET or RESET."""
     if _has_no_effect(session, node):
-        if _sets_commit_key(node):  # with only a warning, the client would retry a write that has no commit key
+        if _sets_commit_key(node):  # not a warning: a retry without its idempotency key could write twice
             raise TransactionError(f"SET LOCAL {COMMIT_KEY} can only be used in transaction blocks", "25P01")
         words = "SET LOCAL" if node.get("is_local") else "SET TRANSACTION"
         session.notice("WARNING", "25P01", f"{words} can only be used in transaction blocks")

@@ -1,7 +1,8 @@
 """Removes a node's in-memory entries for tables, indexes and sequences that were dropped or rolled back.
 
-An application may create a temporary table per request, so such entries would accumulate. They are removed whenever the
-total number of entries has doubled, which takes amortized constant time per entry.
+The entries include usage counters and cached sequence values. An application may create a temporary table per request,
+so they would accumulate. Each DDL statement checks whether their number has doubled since the last cleanup, and only
+then scans the catalog. That takes amortized constant time per entry.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def forget_leftovers(instance: Instance) -> None:
     memories += catalog.sequences.memories()
     if sum(map(len, memories)) < 2 * instance.remembered + SPARE:
         return
-    known = [list(memory) for memory in memories]  # newer entries are kept, as the snapshots may lack them
+    known = [list(memory) for memory in memories]  # entries added later may be missing from the snapshots, so skip them
     snapshots = [catalog.current(database.name) for database in catalog.databases()]
     snapshots += [session.overlay for session in instance.sessions.values() if session.overlay is not None]
     alive = set(_numbers(snapshots))

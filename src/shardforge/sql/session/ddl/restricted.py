@@ -35,7 +35,7 @@ def as_owner(session: SessionState, table: Table) -> Iterator[None]:
     mark, before, deferred = settings.mark(), settings.restricted, deferral.mark().length
     try:
         settings.restricted = True
-        if _only_maintains(session.access, table):  # or the user's path could choose what the owner's code calls
+        if _only_maintains(session.access, table):  # the user's search path must not redirect the owner's calls
             settings.set("search_path", "pg_catalog, pg_temp", local=True)
         with settings.acting_as(session.catalog.role_by_id(table.owner)):
             session.context()  # resolve names with the owner's privileges

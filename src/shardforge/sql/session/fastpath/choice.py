@@ -1,8 +1,12 @@
 """Chooses the execution path of a planned statement. No other module makes this choice.
 
-The plan determines which paths are possible (`Executable.way`). The session's state and the location of the rows decide
-the rest. A *copy* is a replica on this machine that can be read instead of the leader. A *parked* statement waits for a
-reply without an asyncio task. A *routed* query and a *lone change* are sent to the leader, which runs them.
+The plan determines which fast paths are possible (`Executable.way`). The session's state and the location of the rows
+decide among them. The table below uses these terms:
+
+- A *copy* is a replica on this machine that can be read instead of the shard's leader.
+- A *parked* statement waits for a reply without an asyncio task.
+- A *routed* query is sent to the leader, which runs it.
+- A *lone change* is a single-row autocommit write, which the leader runs and commits in one call.
 
     plan allows       condition                                           path taken
     read_by_key       the latest row is available in this process         read_by_key
@@ -15,8 +19,8 @@ reply without an asyncio task. A *routed* query and a *lone change* are sent to 
                       the row can be locked in this process               one_row
                       the lock must be requested from the leader          parked_change
 
-Any of these paths may decline, and the statement then takes the general path (`Session.run`). None of them validates
-the catalog itself: `transaction/admission.py` does that before the statement and after a wait.
+Any of these paths may decline, and the statement then takes the general path (`Session.run`). None of them checks that
+the plan is still valid: `transaction/admission.py` does that before the statement and after a wait.
 """
 
 from __future__ import annotations
@@ -88,7 +92,7 @@ def _needs_no_transaction(session: TransactionControl) -> bool:
 
 
 def try_begin_in_transaction(session: TransactionControl, prepared: Prepared) -> ExecContext | None:
-    """Admit a statement into the session's transaction, and return its context."""
+    """Lock a statement's tables and validate its plan, without waiting. Returns its context, or None to decline."""
     if session.stale is not None or session.settings.as_of:
         return None
     transaction = session.transaction()
@@ -121,7 +125,8 @@ def _try_query(
     if isinstance(rows, Shard):
         return ParkedQuery(session, prepared, query, context, params, rows)
     shard = session.coordinator.router.shard_of(rows.key)
-    # A copy that needs no read index mirrors a leader, and has just declined this key, so the leader must be called.
+    # If the local replica needs no read index, it mirrors the leader and has just failed to serve this key. Waiting for
+    # it would not help, so call the leader.
     if prefers_copy(session, shard, rows.key) and shard.copy is not None and shard.copy.needs_read_index:
         return ParkedQuery(session, prepared, query, context, params, shard)
     return ParkedRead(session, prepared, rows, query)

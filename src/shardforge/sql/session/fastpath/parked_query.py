@@ -47,7 +47,7 @@ class ParkedQuery(ParkedCall):
         params: Sequence[Any],
         first: Shard,
     ) -> None:
-        """`first` is the first shard that the query found to be led by another process."""
+        """`first` is the first of the query's shards whose leader is in another process."""
         super().__init__(session, prepared, execution_paths.PARKED_QUERY)
         self._query = query
         self._context = context
@@ -85,7 +85,7 @@ class ParkedQuery(ParkedCall):
         try:
             if is_still_admitted(session):
                 found = self._query.try_rows_at(self._snapshot, session.open_transaction, self._context, self._params)
-        except Exception as error:  # noqa: BLE001 - belongs to this statement, not to the frame that woke it
+        except Exception as error:  # noqa: BLE001 - report it to the statement, not to the reply handler
             self.wake(error)
             return
         if isinstance(found, Shard):

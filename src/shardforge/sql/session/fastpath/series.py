@@ -1,7 +1,8 @@
 """Locks the keys for a batch (series) of INSERT executions in one round trip (docs/internals/transactions.md).
 
-Each execution then runs as it would alone, and finds its locks already acquired. Prefetching the locks never changes a
-result.
+When a client sends one prepared INSERT with many sets of parameters, each execution would otherwise wait for its own
+lock request. This module computes the keys of all executions in advance and requests their locks together. Each
+execution then runs normally, and finds its locks already acquired. Prefetching the locks never changes a result.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ async def lock_series(
     if transaction.isolation is not Isolation.READ_COMMITTED and not transaction.snapshot:
         return None  # the snapshot must be allocated by the statement's admission (rule R9)
     wanted: dict[bytes, Wish] = {}
-    with suppress(DatabaseError):  # that execution will raise it again, which ends the series
+    with suppress(DatabaseError):  # the same execution will fail again when it runs, ending the batch
         wanted = worth_asking(transaction, foresight.keys(context, prepared.arguments(first)))
         for params in further if wanted else ():
             yield_point()

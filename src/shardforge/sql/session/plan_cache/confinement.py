@@ -1,4 +1,8 @@
-"""Determines whether all rows that a query reads have the same shard key value, and computes their key prefix."""
+"""Determines whether all rows that a query reads have the same shard key value, and computes their key prefix.
+
+For example, `WHERE a.tenant = $1 AND b.tenant = a.tenant` confines a join to one value if both tables are sharded by
+`tenant`. The session can then send the whole query to the leader of that prefix (`fastpath/routing/queries.py`).
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from shardforge.sql.plan.table_forms import space_of
 
 
 class _Tenant:
-    """For each shard key column, the expressions that the scans compare it with."""
+    """Computes the key prefix from the expressions that the scans compare with each shard key column, if they agree."""
 
     def __init__(self, columns: list[list[Function]], types: list[int]) -> None:
         self._columns = columns
@@ -52,7 +56,7 @@ def _shard_key_types(scan: nodes.TableScan) -> list[int]:
 
 
 def _compared_with(scans: list[nodes.TableScan], place: int) -> list[Function]:
-    """Return the expressions that a shard key column must equal, ignoring joins to that column of another scan."""
+    """Return the expressions that a shard key column must equal. A join on that same column adds no expression."""
     joined = {
         column
         for scan in scans

@@ -1,4 +1,8 @@
-"""Records the catalog lookups behind a plan, and checks whether they give the same results in another snapshot."""
+"""Records the catalog lookups behind a plan, and checks whether they give the same results in another snapshot.
+
+A session makes this check before it runs a cached plan, so DDL invalidates only the plans whose lookups it changes.
+Failed lookups count too: a new table earlier in the search path invalidates a plan that found no table there.
+"""
 
 from __future__ import annotations
 

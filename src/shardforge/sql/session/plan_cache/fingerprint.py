@@ -38,7 +38,7 @@ def fingerprint_of(bound: object) -> Fingerprint | None:
             if parameters.setdefault(part.index, part.type) != part.type:
                 return None
             words.append(f"${part.index} {part.type} {part.typmod}")
-        elif isinstance(part, Table):  # the catalogs are compared on every call
+        elif isinstance(part, Table):  # the id suffices: every call checks that the definitions match
             words.append(f"table {part.id}")
         elif (inner := _parts_of(part)) is not None:
             if len(parts) + len(inner) > PARTS_MAX:

@@ -54,11 +54,11 @@ class Prepared:
     later_free: LaterFree | None = None
     """For a long statement, frees the executable in the background."""
     cell_readers: tuple[tuple[int, CellReader], ...] = ()
-    """In a plan shared by `values_plans`: for each constant, the number of a long VALUES list and its reader."""
+    """For a plan from `values_plans`: per constant, which long VALUES list it comes from and how to read it."""
     origin: Prepared | None = None
     """The cached statement whose plan this one shares."""
     tally: Tally | None = None
-    """The metrics of its executions, and of those of the statements that share its plan."""
+    """The execution metrics of this statement and of the statements that share its plan."""
     reads: bool = False
     """Whether the statement reads at a snapshot; see `reads_rows`."""
     part: str | None = None
@@ -100,10 +100,11 @@ class Prepared:
         return planned.known_route
 
     def arguments(self, params: Sequence[Any]) -> Sequence[Any]:
-        """Return the executable's arguments for these parameter values.
+        """Return the executable's arguments for the client's parameter values.
 
-        A statement that is replanned during execution gets a plan for its own text. The original values therefore keep
-        their positions, and a plan that takes lists as arrays indexes its parameters from the end.
+        A plan may take a list such as `IN ($1, $2)` as one array. The plan's arguments are then appended to the
+        client's values, and the plan indexes them from the end. The client's values keep their positions because a
+        replan during execution uses the statement's original text and parameter numbers.
         """
         if self.constants is not None:
             return self.constants

@@ -40,7 +40,7 @@ _ALWAYS_SENT: Final = frozenset(
     | {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.BYTEA, oids.UUID, oids.JSON, oids.JSONB, oids.INET}
     | {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL}
 )
-"""Every value of these types can be converted to both text and binary format."""
+"""The types whose values can always be converted to both the text and the binary wire format."""
 
 
 class Backoff:
@@ -119,7 +119,7 @@ class Route:
         """Return the prefix of all keys that a short query reads, if it is confined to one shard key value."""
         try:
             found: bytes | None = None if self._prefix is None else self._prefix((), ctx)
-        except QueryError:  # the query itself might never evaluate that expression
+        except QueryError:  # not an error yet: the query might never evaluate that expression
             return None
         return found
 

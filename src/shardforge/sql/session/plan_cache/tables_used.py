@@ -67,7 +67,7 @@ def tables_used(
             uses.append((named, TableLockMode.ACCESS_SHARE))
     temporary = {one.id: one for one in opened if one.temporary_session and isinstance(one, Table)}
     for table in temporary.values():
-        for member in with_partitions(catalog, table):  # a stale key may have pruned a partition that has rows
+        for member in with_partitions(catalog, table):  # check all: stale partition bounds can cause wrong pruning
             refuse_stale_rows(catalog, member)
     return strongest(uses)
 
@@ -104,9 +104,9 @@ def _related(
 ) -> list[tuple[Table | View, TableLockMode]]:
     """Return the tables that a write may modify, plus, in ROW SHARE mode, those that only foreign key checks read.
 
-    If the table's descendants are modified with it, `table` is a `whole_table`. The statement itself reaches only the
-    `kept` partitions, but a foreign key action can reach any. Only a statement that can remove keys (`loses_keys`)
-    triggers such actions.
+    If the write also applies to the table's descendants, `table` is a `whole_table`. `kept` holds the partitions that
+    remain after pruning. The statement itself writes only to those, but a foreign key action such as CASCADE can write
+    to any partition. `loses_keys` means that the statement can remove referenced keys, and so can trigger such actions.
     """
     waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
     written: dict[int, Table] = {}

@@ -1,8 +1,11 @@
 """Caches plans by statement template, and converts a statement's literals into the parameters of such a plan.
 
-A template is a statement's text with its literals removed, and `Lifted` holds the removed values. Each template maps to
-a `TemplatePlans`, also called a *form*, which records the literals that cannot be parameterized. The values of those
-literals select a `TemplatePlan`, which runs with the remaining values as its parameters.
+A template is a statement's text with its literals removed, and `Lifted` holds the removed values. For example, `WHERE
+id = 1` and `WHERE id = 2` have the same template, and can share one plan.
+
+Some literals cannot become parameters, because the plan depends on their values. So each template maps to a
+`TemplatePlans`, also called a *form*, which holds one `TemplatePlan` for each combination of those values. That plan
+runs with the remaining literals as its parameters.
 """
 
 from __future__ import annotations
@@ -105,7 +108,10 @@ class TemplatePlan:
 
 @dataclass(slots=True)
 class TemplatePlans:
-    """The plans of one template, by the values of the literals that are not parameterized (`kept`, None for all)."""
+    """The plans of one template, keyed by the values of the literals that cannot become parameters.
+
+    `kept` holds the indexes of those literals. It is None if the template cannot have a shared plan at all.
+    """
 
     kept: tuple[int, ...] | None
     dependencies: Dependencies
@@ -164,7 +170,7 @@ def _are_near(sizes: list[int], others: list[int]) -> bool:
 
 
 class _Given:
-    """The minimal context in which derived parameters are evaluated."""
+    """The minimal context in which `TemplatePlan.derived` is evaluated."""
 
     __slots__ = ("params",)
 

@@ -1,7 +1,8 @@
 """Plans and locks a partition when an INSERT or COPY routes its first row there.
 
 The lock is acquired after the statement's snapshot was taken. That is safe, because the statement reads nothing from
-that table at its snapshot (`execute/partition_choice.py`), and rows are always written using the latest definitions.
+that partition at its snapshot (`execute/partition_choice.py`), and rows are always written using the latest
+definitions.
 """
 
 from __future__ import annotations

@@ -46,9 +46,9 @@ class Request:
         self.lifts = lifts and not types
         """Whether the statement's literals may become parameters."""
         self.gathers = lifts and not part
-        """Whether the statement's lists may become arrays.
+        """Whether the statement's lists, such as `IN (1, 2, 3)`, may become array parameters.
 
-        Never for a part, whose tree cannot be parsed from other text.
+        That requires parsing a shortened text, which is impossible when only a `part` of the text is planned.
         """
         self._is_read = False
         self._found: tuple[str, tuple[Value, ...]] | None = None
@@ -78,7 +78,10 @@ class Request:
         return lifted
 
     def with_padded_lists(self) -> Lifted | None:
-        """Return the template and values for a plan that needs each list element as a separate literal."""
+        """Return the template and values for a plan whose lists cannot become arrays.
+
+        Each list element remains a separate literal, and the lists are padded so that similar lengths share a template.
+        """
         found = self._literals(self._significant())
         if found is None or len(found[1]) > LITERALS_MAX:
             return None
@@ -131,7 +134,8 @@ def _find_copy(session: SessionState, request: Request, names: NameScope) -> Pre
         plan = tenant_plans.find_for_template(session, partial(request.template_key, lifted), lifted)
         if plan is not None:
             return plan.with_values(text, request.types, lifted, session.settings)
-        # Only the original plan's tenant has recorded whether these lists can become arrays, so try padded lists too.
+        # Only the model's tenant has recorded whether these lists can become arrays, so also try them as separate
+        # literals.
         lifted = request.with_padded_lists() if lifted.lists and lifted.types is None else None
     known = tenant_plans.find_for_text(session, request.text_key)
     return None if known is None else known.for_statement(Statement(known.node, text), None)
@@ -156,7 +160,8 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
     cache, text = session.instance.plans, request.text
     known = cache.plans.get(request.text_key(scope))
     if known is not None and session.is_fresh(known):
-        # Comments often identify the application's request, so monitoring must not show another statement's text.
+        # The cached text may have different comments. Those often identify the application's request, so give
+        # monitoring this statement's own text.
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
     if request.lifts and len(text) > LONG_TEXT:
         takes_long()  # move to a task now, or the long text would be scanned twice

@@ -1,8 +1,8 @@
 """Shares one parse tree among commands that differ only in a trailing savepoint or cursor name.
 
-    RELEASE SAVEPOINT "s14_x7"  ->  RELEASE SAVEPOINT ...,  s14_x7
-
-Django and asyncpg never reuse such a name, so a lookup by the full text would always miss.
+Django and asyncpg never reuse such a name, so a plan cache lookup by the full text would always miss. The command is
+therefore also cached without the name: `RELEASE SAVEPOINT "s14_x7"` is found under `RELEASE SAVEPOINT`, and `s14_x7` is
+substituted into the cached tree.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
-"""Builds one plan for all statements that differ only in their literals.
+"""Builds one plan for all statements that differ only in their literals, such as `id = 1` and `id = 2`.
 
 A statement's template (its text without the literals) maps to a `TemplatePlans`, which records the literals that cannot
 become parameters: ordinals, type modifiers and sequence names, for example. Their values select a `TemplatePlan`, which
 runs with the other values as parameters.
 
-The first statement of a template is bound twice: once as written, and once with its literals as parameters. The
-parameters get the types that PostgreSQL gives the literals, so a string starts out untyped. The second tree is planned
-and cached only if substituting the values into it reproduces the first.
+To make sure that parameters do not change the meaning, the first statement of a template is bound twice: once as
+written, and once with its literals as parameters. The parameters get the types that PostgreSQL gives the literals, so a
+string starts out untyped. The second tree is planned and cached only if substituting the values into it reproduces the
+first.
 
 The binder never sees a parameter's value, so what the comparison proves for one value holds for every value that the
-type's input function accepts. A statement with any other value is prepared from its own text, which reports the error.
+type's input function accepts. A statement with an invalid value is prepared from its own text, which reports the error.
 """
 
 from __future__ import annotations
@@ -247,4 +248,4 @@ _MATCHING = (tree.Sort, tree.Aggregate, tree.Distinct, tree.Window)
 
 
 class _DependsOnNowError(Exception):
-    """Raised for a literal such as 'today', which is not constant although other values in its position are."""
+    """Raised for a literal such as 'today', whose value depends on the current time and so is not constant."""

@@ -69,7 +69,7 @@ class RecordingCatalog(CatalogSnapshot):
             for slot in kind.__slots__:
                 setattr(recording, slot, _RecordingMap(snapshot, f"{name}.{slot}", found))
             setattr(self, name, recording)
-        self._parts = None  # a cache derived from the maps would hide reads from them
+        self._parts = None  # a cache built from the maps would let lookups go unrecorded
 
     def unrecorded(self) -> CatalogSnapshot:
         """Return the underlying snapshot."""

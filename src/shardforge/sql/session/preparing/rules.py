@@ -171,7 +171,9 @@ class _Rewriting:
         return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
 
     def returning(self, action: Node, *, answers: bool) -> Node:
-        """Give an action the statement's RETURNING if it `answers` that clause, or else strip the action's own."""
+        """Give an action the statement's RETURNING if its rule supplies the result (`answers`), or else remove
+        RETURNING.
+        """
         ((kind, inner),) = action.items()
         wanted = self.inner.get("returningClause")
         if "returningClause" not in inner:

@@ -36,7 +36,7 @@ _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 
 
 def prepare_sent(session: SessionState, request: Request, statement: Statement) -> Prepared:
-    """Prepare a client's statement after `find` has missed. On failure, catch up with pending DDL and retry."""
+    """Prepare a client's statement after a plan cache miss. On failure, catch up with pending DDL and retry."""
     try:
         return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
@@ -58,7 +58,7 @@ def _may_lack_definitions(session: SessionState) -> bool:
 def prepare_shared(session: SessionState, request: Request, parsed: Callable[[], Statement]) -> Prepared:
     """Prepare a nested statement, or one whose plan is stale, using the plan cache."""
     found = find(session, request) or _prepare_missing(session, request, parsed())
-    # A part has the text of the whole statement, so its tree could not be recovered by reparsing.
+    # A nested statement carries the text of the whole statement, so reparsing could not recover its tree later.
     return found.for_statement(parsed(), found.constants) if found.part else found
 
 

@@ -1,8 +1,9 @@
 """Checks that a bound tree with parameters is equivalent, for given values, to a tree with constants instead.
 
-Both trees were bound from the same text, so they have the same structure and the same column ids. The binder folds
-casts of constants but not casts of parameters, so a constant is compared with the value of the cast. `folded` turns
-such casts into parameters of their own, so that they too are evaluated only once per statement.
+`parameterize` uses this to verify that turning a statement's literals into parameters has not changed its meaning. Both
+trees were bound from the same text, so they have the same structure and the same column ids. The binder folds casts of
+constants but not casts of parameters, so a constant is compared with the value of the cast. `folded` turns such casts
+into parameters of their own, so that they too are evaluated only once per statement.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Builds one plan for all statements that differ only in the rows of their long VALUES lists.
 
-Such a statement is keyed by its text without those rows, and by the forms of the cells (`parse.long_values`). Its plan
-takes all cells of each list as one parameter.
+The typical case is a multi-row INSERT. Its plan cache key is its text without those rows, plus the syntactic form of
+each *cell*, which is one value of a row (`parse.long_values`). The plan takes all cells of a list as one parameter.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def prepare(
     made.cell_readers = tuple([(places[reader.location], reader) for reader, _ in filter(None, noted)])
     session.instance.plans.plans.put(shared, made)
     forms = [form for found in marked.lists.values() if isinstance(found, LongValues) for form in found.forms]
-    # The check for schema names that precedes a copy sees only the text without the cells, so check the cells here.
+    # Before a plan is copied, its text is checked for schema names. That text lacks the cells, so check them here.
     if not any(may_name_objects(form.text) for form in forms):
         tenant_plans.offer(session, shared, marked.text, made)
     return made.for_statement(Statement(made.node, statement.text), constants)

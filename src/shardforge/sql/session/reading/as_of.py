@@ -71,7 +71,7 @@ def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepar
 
 
 def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepared, path: Sequence[str]) -> None:
-    """Raise 0A000 if a name in the statement referred to a different relation then, as after a swap by RENAME.
+    """Raise 0A000 if a name in the statement meant another relation in the `past` catalog, as after a swap by RENAME.
 
     A view is allowed to have replaced another view, since views are always read with their current definitions.
     """
@@ -97,7 +97,10 @@ def _check_same(name: str, found: Relation | None, former: Relation | None) -> N
 
 
 async def check_rows(instance: Instance, transaction: Transaction) -> None:
-    """Raise 57P03 if the cluster was then a standby with incorrect rows. `Instance.check_rows` covers later times."""
+    """Raise 57P03 if the cluster was a standby with incorrect rows at the time being read.
+
+    Times from `Instance.guarded_us` on are covered by `Instance.check_rows` instead.
+    """
     time_us = transaction.coordinator.oracle.timeline.time_of(transaction.as_of)
     if instance.check_snapshot is not None and time_us < instance.guarded_us:
         await instance.check_snapshot(instance, transaction)

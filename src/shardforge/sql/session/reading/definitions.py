@@ -1,8 +1,9 @@
 """Detects whether a query that scans no table still returns information from the catalog. PURE.
 
-Admission calls `shows_definitions` in a process whose catalog may be stale. A query without tables takes no snapshot,
-so nothing else would detect that the process has missed DDL. If the query depends on the catalog, it must wait for an
-up-to-date one. Other queries, such as health probes and monitoring queries, must keep working.
+`transaction/admission.py` calls `shows_definitions` before running a query in a process whose catalog may be stale. A
+query without tables takes no snapshot, so nothing else would detect that the process has missed DDL. A query that
+depends on the catalog, such as `SELECT 't'::regclass`, must wait for an up-to-date one. Other queries, such as health
+probes and monitoring queries, must keep working.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Warns a client about the rows that are missing when `shardforge.skip_damaged` lets its reads skip corrupt files."""
+"""Warns a client about the rows that are missing when `shardforge.skip_damaged` lets its reads skip corrupt files.
+
+A *gap* is a key range that a scan could not read. Each gap produces a warning. In addition, the session's first
+transaction with this setting warns about quarantined shards and about lost definitions and commits.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Enforces that a read at a past timestamp passes the privileges and policies of both then and now. PURE.
+"""Requires a read at a past timestamp to pass the privileges and policies of both that time and now. PURE.
+
+Otherwise a user who was granted access today could read rows that were hidden from that user yesterday, and a user
+whose access was revoked could still read the past.
 
 A statement is bound against one catalog, and checked against it as usual. `require` checks the statement against a
 second catalog. For `shardforge.as_of_system_time`, imported snapshots and change feeds, the second catalog is the past

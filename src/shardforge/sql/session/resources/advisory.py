@@ -42,13 +42,13 @@ class SessionLocks:
         self._requested_key: bytes | None = None
         """The key that the session is currently requesting from the controller."""
         self._keepers = 0
-        """The number of outstanding calls of `keep`."""
+        """The number of calls of `keep` that are still delaying the release of this session's locks."""
         self._delayed: dict[bytes, None] = {}
         """Keys whose release has not been sent to the lock table yet, because of `keep` or an in-flight request."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether the session holds no lock, and no background work is delaying its releases."""
+        """Whether the session holds no lock, and no call of `keep` is delaying its releases."""
         return not self._held and not self._keepers
 
     def _key(self, number: tuple[int, int, int]) -> bytes:
@@ -61,7 +61,7 @@ class SessionLocks:
 
         Raises: 53200; 40P01 and 55P03 as for row locks; 57P03 if there is no controller.
         """
-        if self._session.instance.standby:  # only an explicit follower session may use local locks
+        if self._session.instance.standby:  # no quorum: only follower-read sessions may use local locks
             raise ConsensusError(
                 "this node cannot reach a majority of the cluster, which an advisory lock needs",
                 hint="Connect to another node.",

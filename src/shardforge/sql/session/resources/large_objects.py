@@ -114,7 +114,10 @@ class LargeObjects:
         return self._session.transaction()
 
     async def _readable(self, store: LargeObjectStore, oid: int) -> LargeObject:
-        """Return an object that the user may read, at both times for a historical read. Raises: 42704, 42501."""
+        """Return an object that the user may read. Raises: 42704, 42501.
+
+        A historical read needs the privilege both at the time being read and now.
+        """
         session, transaction = self._session, self._transaction()
         found = await store.find(transaction, oid)
         found.require(self._access, "r")

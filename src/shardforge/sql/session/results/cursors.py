@@ -59,7 +59,7 @@ class RowSource:
 class Cursor:
     """A DECLARE cursor or a named portal. FETCH and the protocol's Execute share one position.
 
-    A scrollable or held cursor retains the rows that it has fetched. `position` is the number of the current row,
+    A scrollable or WITH HOLD cursor retains the rows that it has fetched. `position` is the number of the current row,
     counted from 1. It is 0 before the first row, and the row count plus one after the last. A move may return its rows
     as a `HeldRowsView`, so the caller must read them with `batches_of` or release them with `let_go`.
     """

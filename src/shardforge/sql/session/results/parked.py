@@ -1,9 +1,10 @@
-"""Defines the *parked* statement, which waits for one call and then continues from a callback.
+"""Defines the *parked* statement, which waits for one RPC and then continues from a callback.
 
-Waiting in a coroutine would more than double the cost of such a statement. There are two ways to drive one:
+A single-row read from a remote leader is an example. Waiting in a coroutine would more than double the cost of such a
+statement. There are two ways to drive a parked statement:
 
-    begin(waiter) -> response arrives -> waiter() -> resume()       a connection, without a future
-    await wait()                                                    all other callers
+- A client connection calls `begin(waiter)`. The response invokes `waiter`, which calls `resume`. No future is needed.
+- All other callers use `await wait()`.
 
 `wait` can also take over at any step of the first sequence, so errors, cancellation and session termination all have a
 single code path.

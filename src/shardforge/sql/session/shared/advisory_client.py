@@ -103,7 +103,7 @@ class AdvisoryClient:
         request = Take(self._term, self._last_number, session, key, max(strength, before or strength), txn, began_us)
         try:
             answer = await self._ask(request, CONTROLLER_SECONDS if txn is None else timeout_ms / 1000 or None)
-            # After a pause this process may have been declared dead and lost its locks.
+            # This process may have stalled, been declared dead and lost its locks, so confirm its membership.
             if self._membership is not None:
                 await self._membership.wait()
         except BaseException:
@@ -214,7 +214,11 @@ class AdvisoryClient:
 
 
 async def _roster_of(store: Store, term: int) -> list[int]:
-    """Return the incarnations on the roster, read under this term's lease so that no later controller admitted any."""
+    """Return the incarnations on the roster.
+
+    The roster is read while this controller holds its lease, so it cannot include a process that a later controller
+    admitted.
+    """
     while True:
         with suppress(DatabaseError):
             await store.membership.refresh()

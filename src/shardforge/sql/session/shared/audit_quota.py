@@ -15,7 +15,7 @@ CLIENT_BYTES: Final = INTERVAL_BYTES // 4
 """The quota of one address per interval, so that a flood from one address cannot hide other clients."""
 FILE_PART: Final = 32
 FILE_BYTES_MAX: Final = 128 << 20
-"""Cap on the quota per file, which is the file's maximum size divided by `FILE_PART`. Summaries get as much again."""
+"""The quota per file is its maximum size divided by `FILE_PART`, up to this cap. Summaries may use as much again."""
 CLIENTS_MAX: Final = 10
 """Maximum number of addresses listed in a summary."""
 

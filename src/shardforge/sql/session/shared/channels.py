@@ -159,7 +159,7 @@ class Channels:
         self._listeners: dict[tuple[str, str], dict[SessionChannels, None]] = {}
         self.order: CommitOrder[_Arrival] = CommitOrder()
         self._unstamped: dict[Outgoing, Transaction] = {}
-        """Announced local commits that had not yet requested their timestamps when last checked."""
+        """Announced local commits that had not yet requested their timestamps when `_raise_floors` last ran."""
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self.undecided = 0
@@ -262,7 +262,8 @@ class Channels:
     def _raise_floors(self) -> None:
         """Raise the floors (lower bounds on the timestamps) of announced commits that have not begun to prewrite.
 
-        These commits will get later timestamps than any that has arrived (rule R1).
+        These commits have no timestamp yet, so they will get later ones than any commit that has arrived (rule R1). The
+        arrived commits then need not wait for them.
         """
         for outgoing, transaction in list(self._unstamped.items()):
             if transaction.is_open or transaction.state is TxnState.COMMITTING:
@@ -322,7 +323,7 @@ class SessionChannels:
         self.deliveries: Deliveries = []
         """The messages to other processes that must arrive before COMMIT is acknowledged."""
         self.relies = False
-        """Whether a LISTEN has been acknowledged, so that the client relies on not missing notifications."""
+        """Whether a LISTEN has been acknowledged to the client, which from then on must not miss a notification."""
 
     def speak(self) -> None:
         """Make the connection send the session's notices soon, rather than at the end of the statement."""

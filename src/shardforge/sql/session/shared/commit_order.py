@@ -1,9 +1,13 @@
-"""Releases notifications in the order of their commit timestamps. PURE.
+"""Releases NOTIFY messages to listeners in the order of their commit timestamps. PURE.
 
-A sender announces a commit (`expect`) before allocating its timestamp. That timestamp is therefore higher than all
-timestamps that had arrived here by then, and the highest of those is called the announcement's *floor*. A commit that
-has arrived (`add`) is held back while any announced commit has a floor below its timestamp, because the announced
-commit may still turn out to be earlier. `release` returns the commits that no longer have to wait.
+Commits from different processes can arrive out of order. So a sender announces a commit (`expect`) before allocating
+its timestamp. That timestamp is therefore higher than all timestamps that had arrived here by then, and the highest of
+those is called the announcement's *floor*. A commit that has arrived (`add`) is held back while any announced commit
+has a floor below its timestamp, because the announced commit may still turn out to be earlier. `release` returns the
+commits that no longer have to wait.
+
+For example, A is announced with floor 10, and then B arrives with timestamp 15. A could have timestamp 12, so B waits
+until A arrives or is withdrawn.
 """
 
 from __future__ import annotations

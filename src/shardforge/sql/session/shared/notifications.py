@@ -1,13 +1,14 @@
 """Implements LISTEN and NOTIFY across processes.
 
 Each process sends the channels that it listens to (`Listens`) to all others on the *roster*, the list of live
-processes. A committing process sends its notifications (`Piece`) to those that listen. A process that joined earlier
-and has not sent its channels yet receives all notifications.
+processes. A committing process sends its notifications (`Piece`) to those that listen. A newly started process does not
+yet know the channels of the others, so it sends each of them all notifications until their `Listens` arrives.
 
-Each commit is also announced to those processes in advance, so that they can deliver in commit order (`commit_order`).
-A commit may already be in progress when a process starts listening to a new channel. The committing process then
-announces it late, and afterwards sends a *receipt*, which confirms that all such commits have been announced. Release
-0.6.0 ignores announcements and receipts, because they are sent as message types that it knows, with empty content.
+Each commit is also announced to the listening processes in advance, so that they can deliver in commit order
+(`commit_order`). A commit may already be in progress when a process starts listening to a new channel. The committing
+process then announces it late, and afterwards sends a *receipt*, which confirms that all commits in progress have been
+announced. Release 0.6.0 ignores announcements and receipts, because they are sent as message types that it knows, with
+empty content.
 
 Invariant: a listener either receives every notification that is committed after its LISTEN was acknowledged, or its
 session is terminated. A process can die between a commit and sending its notifications, so its death terminates all

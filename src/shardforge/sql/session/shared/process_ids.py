@@ -1,4 +1,7 @@
-"""Allocates session process ids. Each encodes its node (`ids.node_of_session`), so it is unique in the cluster."""
+"""Allocates the ids that pg_backend_pid() returns. Each encodes its node, so it is unique in the cluster.
+
+`ids.node_of_session` decodes the node.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,8 @@ from shardforge.ids import SESSION_NODES, SESSIONS_PER_NODE
 _STALE_BIT: Final = SESSION_NODES * SESSIONS_PER_NODE
 """This bit is set in the ids of stale-read sessions.
 
-Their catalog includes the temporary schemas of ordinary sessions, so with an equal id they would treat one of those
-schemas as their own.
+A temporary schema is named after its session's id. A stale-read session sees the temporary schemas of ordinary sessions
+in its catalog, so with an equal id it would treat one of them as its own.
 """
 _STRIDE: Final = 4099
 """Each run of a process (incarnation) starts this many ids later, so that a restarted node does not reuse its ids."""

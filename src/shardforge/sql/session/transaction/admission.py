@@ -187,7 +187,7 @@ async def _admitted_to_past(
 async def _lock_only_row(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any]
 ) -> bool:
-    """Lock the only row of an UPDATE, and return whether the plan is valid for it.
+    """Lock the only row of an UPDATE instead of taking a snapshot. Returns whether it exists and the plan is valid.
 
     Acquiring the lock brings the catalog up to the row's timestamp.
     """

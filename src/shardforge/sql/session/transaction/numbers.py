@@ -1,10 +1,12 @@
-"""Provides a session's PostgreSQL-style transaction ids (*numbers*): its own id, its snapshot, and row `xmin`s.
+"""Provides PostgreSQL-style transaction ids (*numbers*) for pg_current_xact_id, pg_current_snapshot and `xmin`.
 
 Rows store commit timestamps, not numbers, and numbers are assigned only on demand (`txn.numbers`). To find a row's
-xmin, this module reads the row's commit timestamp and looks up the number for it. A *cut* assigns one shared number to
-all row versions that were committed since the previous cut by transactions without a number of their own.
+xmin, this module reads the row's commit timestamp and looks up the number for it. Most transactions never ask for a
+number, so their rows get one later from a *cut*. A cut assigns one shared number to all row versions that such
+transactions have committed since the previous cut.
 
-These methods are called during expression evaluation and may wait, so they make every fast path decline.
+These methods are called during expression evaluation and may wait, so a statement that calls them leaves its fast path
+and runs on the general path.
 """
 
 from __future__ import annotations
@@ -59,7 +61,8 @@ class SessionNumbers:
     def _reads_on_after(self, error: DatabaseError) -> bool:
         """Whether a read may use the next unassigned number as a fallback, after this error has prevented a cut.
 
-        Several versions of a row then share that number, so a transaction that locks or writes must not see it.
+        That is allowed when the disk is full (53100), and for a stale read without a quorum. Several versions of a row
+        then share that number, so a transaction that locks or writes must not see it.
         """
         if error.sqlstate == "53100":
             held = self._session.lock_owner.held.values()
@@ -128,9 +131,9 @@ class SessionNumbers:
         return [numbers[key] % EPOCH if key in numbers else self._own_xmin(value) for key, value in each(pairs)]
 
     def timestamps(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
-        """Return the commit timestamps of rows, given as for `xmins`.
+        """Return the commit timestamps of stored rows. The arguments are the same as for `xmins`.
 
-        The transaction's own rows sort after all others.
+        The transaction's own uncommitted rows get a timestamp above all others.
         """
         takes_long()
         own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
@@ -173,7 +176,7 @@ class SessionNumbers:
                 raise
             is_full = error.sqlstate == "53100"
         numbers = dict.fromkeys(rows, await self._client.next_seen())
-        if is_full:  # otherwise a client that copies the rows below its snapshot would never see the older ones
+        if is_full:  # older rows keep their numbers, or a client that copies rows by xmin would miss them
             cut = await self._client.last_cut()
             numbers |= await self._numbers({key: at for key, at in times.items() if at <= cut}, are_locked=are_locked)
         return numbers

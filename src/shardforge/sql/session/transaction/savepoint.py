@@ -44,7 +44,7 @@ class Savepoints:
         self._large_objects = large_objects
         self._all: list[Savepoint] = []
         self.rolls_back = False
-        """Whether the client's ROLLBACK TO is running.
+        """Whether the client's ROLLBACK TO is running, which exempts the statement from its timeout.
 
         ROLLBACK TO can be slow in this database, and clients do not expect it to time out.
         """
@@ -119,7 +119,10 @@ class Savepoints:
         await given_back(session)
 
     async def undo_keeping_locks(self, name: str) -> None:
-        """Undo everything since a savepoint, to retry a statement. Locks are kept, so that the retries terminate."""
+        """Undo everything since a savepoint, to retry a statement.
+
+        Locks are kept, so that the same conflict cannot recur.
+        """
         savepoint = self._all[self._find(name)]
         await preemptible(self._session.transaction().undo_writes(savepoint.mark))
         self._restore(savepoint)

@@ -64,7 +64,8 @@ def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
 async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
     """Acquire the statement's table locks. DDL may commit during the wait.
 
-    It holds none of these locks while waiting for another, because DDL locks its tables in arbitrary order.
+    DDL locks its tables in arbitrary order. To avoid deadlocks, this releases a lock that it has waited for if another
+    one would block too, up to `RELEASES_MAX` times.
     """
     if session.needs_row_check() and any(use.table >= FIRST_USER_OID for use in uses):
         await session.check_rows()

@@ -1,7 +1,9 @@
 """Implements `transaction_timeout`, which terminates a session whose transaction runs for too long.
 
-The timer is started wherever a transaction may begin, and only checks whether one is running when it fires. The fast
-paths that end a statement therefore need not stop it. Source: PostgreSQL 17, chapter 19.11.1.
+The timer is started wherever a transaction may begin. When it fires, it does nothing unless a transaction is running,
+so the fast paths that end a statement need not stop it.
+
+Source: PostgreSQL 17, chapter 19.11.1.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ from shardforge.txn.commit import unknown_outcome
 from shardforge.txn.lone_change import LoneChange
 
 _ANY_NODE: Final = 0
-"""The node under which an INSERT keeps its routing backoff. It computes its row before it knows the leader's node."""
+"""A dummy node id for an INSERT's routing backoff, which is checked before the row's key and leader are known."""
 
 
 def change_in(draft: Draft, change: ChangeByKey, route: Route, context: ExecContext, ctx: Parameters) -> bytes:
@@ -148,10 +148,10 @@ class RoutedChange(Parked):
         session, call = self._session, self._call
         assert call is not None, "it has found its leader"
         began_us: int | None = None
-        # A function may have begun a transaction. Deadlock detection could not then follow waits to this change.
+        # No `began_us` forbids lock waits. Deadlock detection would miss them if a function has begun a transaction.
         if session.open_transaction is None:
             session.lock_owner.transaction = call.txn
-            if self._new is None:  # an INSERT whose key is in use usually fails anyway
+            if self._new is None:  # an INSERT does not wait either: if its key is locked, it usually fails
                 began_us = session.transaction_us
         call.send(self if self._request is None else self._request, began_us, session.settings.lock_timeout_ms)
 

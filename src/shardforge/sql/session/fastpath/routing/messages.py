@@ -28,7 +28,10 @@ class PlanText(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """A routed request. The sender's definitions are valid from catalog log entry `defined` through `position`."""
+    """A routed request.
+
+    The definitions that the sender used are unchanged from catalog log entry `defined` to `position`.
+    """
 
     defined: int
     position: int

@@ -127,7 +127,7 @@ class RoutedPlans:
         return QueryRows(plan.route.encode_rows(rows, RESULT_BYTES_MAX), used)
 
     def _check_catalog(self, defined: int, position: int) -> None:
-        """Decline unless the sender's definitions match the latest rows (rule R9)."""
+        """Decline unless the sender has the same definitions as this process, and they are current (rule R9)."""
         catalog = self._catalog
         if not catalog.is_in_force() or position < catalog.defined or catalog.position < defined:
             raise DeclinedError

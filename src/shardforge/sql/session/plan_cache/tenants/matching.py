@@ -1,4 +1,8 @@
-"""Replays the catalog lookups of a model (another tenant's plan) for a new tenant, and pairs up the results.
+"""Decides whether a cached plan for one tenant (the *model*) can be copied for another tenant.
+
+A tenant is a schema or role whose tables have the same definitions as another's. For example, a plan that reads
+`acme.orders` may be reused for `beta.orders`. `Pattern.match` replays the model's catalog lookups for the new tenant,
+and pairs up the results.
 
 A plan is determined by its text, its settings and the results of its catalog lookups. It is therefore valid for another
 tenant if each lookup, repeated with that tenant's names and oids, returns:

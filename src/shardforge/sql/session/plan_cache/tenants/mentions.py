@@ -24,7 +24,7 @@ _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
 _BY_NUMBER: Final = frozenset(
     {"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype", "_regnamespace"}
 )
-"""Words with which SQL can turn a name into an oid, which a cast could then hide in any constant."""
+"""Words with which SQL can turn a name into an oid. After a cast, that oid looks like any other constant."""
 
 
 def is_tenant(schema: str) -> bool:

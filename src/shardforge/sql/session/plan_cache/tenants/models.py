@@ -70,7 +70,10 @@ class Model:
         return bool(pattern.enums) and (bool(prepared.cell_readers) or any(plan.derived for plan in plans))
 
     def rebinder(self, schema: str, pattern: Pattern) -> Rebinder | None:
-        """Return the object that copies the plan, or None if that is impossible. `pattern` then returns None too."""
+        """Return the object that copies the plan.
+
+        If it cannot be copied, returns None and discards the schema's pattern.
+        """
         if schema not in self._rebinders:
             executable, replaced, kept = self.prepared.executable, pattern.replaced.values(), pattern.kept.values()
             assert executable is not None, "a model has a plan"
@@ -92,7 +95,7 @@ class Models:
         self._by_statement: dict[object, list[Model]] = {}
         self._keys: OrderedDict[Model, object] = OrderedDict()
         self._scopes: set[object] = set()
-        """Up to two name resolution scopes that have had a model.
+        """The name resolution scopes of the models so far. Two are enough to show that there are several tenants.
 
         None represents all models that have a `qualifier`.
         """
