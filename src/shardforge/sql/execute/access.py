@@ -158,7 +158,7 @@ class AccessReader:
         return None in values and sum([value is None for value in values]) > self._nulls
 
     def _spans_in(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
-        """Return the spans that cover a region. They can overlap."""
+        """Return the spans for a predicate on a range, an inet value or a ctid (a `Region`). They can overlap."""
         assert self._operand is not None, "a region has one"
         given = self._operand(row, ctx)
         if given is None:
@@ -182,6 +182,9 @@ def _distinct(array: Any) -> tuple[Any, ...]:
 
 
 def _before_null(functions: list[Function], row: Any, ctx: Any) -> tuple[Any, ...]:
-    """Evaluate the values up to the first NULL. The columns before it can still decide a row comparison."""
+    """Evaluate the bound of a row comparison, such as `(a, b) > (1, NULL)`, up to its first NULL.
+
+    The columns before the NULL can still decide the comparison.
+    """
     values = [function(row, ctx) for function in functions]
     return tuple(values[: values.index(None)] if None in values else values)

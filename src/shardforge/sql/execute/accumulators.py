@@ -44,7 +44,10 @@ SET_MAX: Final = limits.declare(__name__, "SET_MAX", 256, small=2)
 
 
 class Growth:
-    """The memory that one batch has added to aggregate states. Rows are listed because measuring in bulk is faster."""
+    """The memory that one batch has added to aggregate states.
+
+    Retained rows are collected in lists and measured together afterwards, which is faster than measuring each one.
+    """
 
     def __init__(self) -> None:
         self.size = 0

@@ -74,9 +74,9 @@ class Attempts:
         return False
 
     def end(self) -> None:
-        """Release the advisory locks of the failed attempts.
+        """Release the advisory locks that the failed attempts acquired.
 
-        If they were released earlier, a waiter could acquire one between two attempts.
+        They are held until the statement ends, because otherwise a waiter could acquire them between two attempts.
         """
         if self._is_outermost:
             self._session.sequences.end_attempts()

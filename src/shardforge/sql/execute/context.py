@@ -132,7 +132,7 @@ class ExecContext:
         self.budget: Budget = Budget() if session is None else session.instance.budget
         self.transaction: Transaction | None = None
         self.newest: Newest | None = None
-        """The read view for statements that run synchronously. It is created on first use."""
+        """The reader for statements that run synchronously, without yielding. It is created on first use."""
         self.params: Sequence[object] = ()
         self.outer: dict[ColumnId, object] = {}
         self.deferral = Deferral()
@@ -255,7 +255,7 @@ class Run:
     )
 
     def __init__(self, context: ExecContext, params: Sequence[Any], view: Reader | None = None) -> None:
-        """If `view` is given, the run reads through it instead of through the session's transaction."""
+        """If `view` is given, the run reads data from that reader instead of from the session's transaction."""
         reader = context.transaction if view is None else view
         assert reader is not None, "a statement runs in a transaction"
         self.exec = context
@@ -314,8 +314,9 @@ class Run:
         return reader
 
     def moment(self) -> int:
-        """Return a number that changes if the statement alters a setting that it reads, so caches can be
-        invalidated.
+        """Return a version number for invalidating cached values.
+
+        It changes if the statement alters a setting that it reads.
         """
         return self.eval.settings.version if self.singly else 0
 
@@ -393,7 +394,7 @@ class Run:
             await self.work_off(queued, self.exec.deferral.keep_deferred(queued, self.exec))
 
     async def work_off(self, queued: WorkQueue, tasks: set[Task]) -> None:
-        """Run the queued work of these tasks. Each piece of work sees all earlier writes."""
+        """Run the queued checks, foreign key actions and triggers of these tasks. Each sees all earlier writes."""
         if not tasks:
             return
         transaction = self.transaction

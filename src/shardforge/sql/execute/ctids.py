@@ -1,7 +1,8 @@
 """Maps ctids (`types.tid`) to the key spans that contain their rows, for scans with a condition on `ctid`.
 
-A ctid that carries its row's key, or a number that determines the key, maps to that one key. A ctid can also be a
-digest of the key, in which case all rows with such ctids must be scanned.
+Rows have no physical address here, so a ctid is derived from the row's key. If it carries that key, or a number that
+determines the key, it maps to a single key. Otherwise it is a digest of the key, which cannot be inverted, so the scan
+must read every row whose ctid is a digest.
 """
 
 from __future__ import annotations

@@ -44,7 +44,11 @@ class Cursor(ABC):
 
 
 class Pace:
-    """Chooses the batch sizes of a source. The first batch is as small as the goal, and later ones grow."""
+    """Chooses how many rows a scan reads at a time.
+
+    The first read is only as large as the goal, so a query with LIMIT 1 reads little. Later reads grow, up to
+    BATCH_ROWS.
+    """
 
     def __init__(self) -> None:
         self._first = 0
@@ -59,7 +63,7 @@ class Pace:
             self._first = goal
         elif goal >= self._goal:
             size = 2 * self._size
-        elif goal < self._first:  # the goal drops by the rows that passed the filters, which gives their selectivity
+        elif goal < self._first:  # the drop in the goal is the number of rows that passed the filters: estimate from it
             size = min(self._taken, goal * self._taken // (self._first - goal) + 1)
         self._goal, self._size = goal, min(max(size, goal), BATCH_ROWS)
         self._taken += self._size

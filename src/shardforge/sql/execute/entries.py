@@ -1,4 +1,8 @@
-"""Decodes the rows of an index-only scan from an index entry's key and from its value, which is the row's key."""
+"""Decodes the rows of an index-only scan, without reading the table.
+
+A secondary index entry is a pair: its key encodes the indexed columns, and its value is the row's key, which encodes
+the primary key. The wanted columns are decoded from these two keys.
+"""
 
 from __future__ import annotations
 

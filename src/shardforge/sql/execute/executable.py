@@ -109,7 +109,7 @@ class Executable:
         self.way: str = execution_paths.ORDINARY
         """The execution path that a session tries first."""
         self._large_query: LargeQuery | None = None
-        """Set if the query is eligible to run on the columnar copy."""
+        """Set if the query is eligible for the columnar engine, which runs on a column-oriented copy of the tables."""
         if counters is not None:
             counters.scans = compiler.scans
             return
@@ -122,9 +122,10 @@ class Executable:
             self._large_query = LargeQuery(plan.query, plan.root)
 
     def for_tables(self, plan: Plan, compiled: Node) -> Executable:
-        """Return this plan for other tables with the same definitions, given copies of `plan` and `compiled`.
+        """Return this plan for other tables that have the same definitions as its own.
 
-        All operators are rebuilt, so none can keep a reference to the storage of the original tables.
+        `plan` and `compiled` are copies of this object's attributes that refer to the other tables. All operators are
+        rebuilt, so that no operator keeps a reference to the storage of the original tables.
         """
         return Executable(plan, fast_paths=self._fast_paths, like=(self, compiled))
 
@@ -144,9 +145,9 @@ class Executable:
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
     def only_lock(self, context: ExecContext, params: Sequence[Any]) -> tuple[bytes, LockStrength] | None:
-        """Return the key and lock strength of the only row that an UPDATE modifies, which is the first lock it takes.
+        """For an UPDATE of a single row, return the key and the strength of the row's lock, which is its first lock.
 
-        Returns None if there is no such row, or if the statement can fail before locking it.
+        Returns None for other statements, and if the statement can fail before locking the row.
         """
         row = self.root.only_row if isinstance(self.root, Change) else None
         if row is None or self.plan.failure is not None or self.plan.given is not None:

@@ -42,7 +42,10 @@ class FrameFinder:
         """Whether each frame contains the previous one."""
         self.excludes = bool(frame.exclude)
         self.shares_results = frame.end == "unbounded_following" or (frame.end == "current" and frame.mode != "rows")
-        """Whether a row inside the previous row's frame has the same frame, provided that the start has not moved."""
+        """Whether the frame ends with the partition or with the current row's peers.
+
+        A row that lies inside the previous row's frame then has the same frame, unless the start has moved.
+        """
         self._offset_range = frame.mode == "range" and (
             frame.start in ("preceding", "following") or frame.end in ("preceding", "following")
         )

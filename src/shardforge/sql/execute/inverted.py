@@ -1,8 +1,9 @@
-"""Finds rows through the terms of an inverted index.
+"""Finds rows through an inverted (GIN) index, for table scans.
 
-A search condition becomes a `TermQuery`: a term, or a Boolean combination of terms. All required terms are scanned in
-lockstep. The first one to be exhausted gives the candidate rows, and the others are read further only while many
-candidates remain. The table scan rechecks the condition afterwards.
+The index has one entry for each *term* of a row, such as an array element or a lexeme. A search condition becomes a
+`TermQuery`: a term, or a Boolean combination of terms. For `a AND b`, the entries of both terms are scanned in
+lockstep. The rarer term is exhausted first, and gives the candidate rows. The other is read to its end and intersected
+only if many candidates remain. The table scan rechecks the condition on each candidate.
 """
 
 from __future__ import annotations

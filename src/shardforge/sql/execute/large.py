@@ -1,8 +1,10 @@
-"""Decides when a query abandons the row executor and restarts on the columnar copy.
+"""Decides when a query abandons the row executor and restarts on the columnar engine.
 
-A query switches once row execution has cost about as much as columnar execution would, so it takes at most twice as
-long as with the better choice. The planner's estimate shifts that threshold. Tables that are missing from the columnar
-copy are loaded in the background, and the query continues on rows until they are ready.
+That engine runs on a column-oriented copy of the tables, and pays off only for queries that read many rows. A query
+therefore starts on the row executor, and switches once that has cost about as much as columnar execution would. It thus
+takes at most twice as long as with the better choice. The planner's estimate shifts that threshold. Tables that are
+missing from the columnar copy are loaded in the background, and the query stays on the row executor until they are
+ready.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ SHORT_FACTOR: Final = 3
 KNOWN_MAX: Final = 16
 """The maximum number of remembered parameter sets for which a query was large."""
 KNOWN_RUNS: Final = 20
-"""After this many runs, a remembered parameter set starts on rows again, because the data may have changed."""
+"""A remembered parameter set skips the row executor this many times. Then it is tested again, as data may change."""
 
 
 class LargeQuery:
@@ -84,7 +86,8 @@ class LargeQuery:
         rows = large.rows_worth(self.scans)
         if self.root.cost > rows * costs.ROW * SURE_FACTOR:
             return rows // 2
-        # Without a LIMIT, reading this many rows proves a low estimate wrong: the parameters match many rows.
+        # Without a LIMIT, a query that reads this many rows has disproved a low estimate, so it gets no extra
+        # allowance.
         return rows * SHORT_FACTOR if self._has_limit and self.root.cost < rows * costs.ROW else rows
 
 

@@ -123,7 +123,8 @@ class LargeObjectStore:
             return
         end = offset + len(data)
         for first in range(offset // PAGE, -(-end // PAGE), PORTION):
-            # The garbage collector learns of an overwritten page only through its lock. New pages need no lock.
+            # The garbage collector learns of an overwritten page only through its lock, so existing pages are locked
+            # too. If the first page of this batch is new, the fully written pages skip the lock.
             replaces = end - first * PAGE >= PAGE and bool(await self._newest(transaction, oid, first))
             for number in range(first, min(first + PORTION, -(-end // PAGE))):
                 start = number * PAGE

@@ -1,7 +1,8 @@
 """Computes the rows of a long VALUES list (`tree.ListedRows`) without compiling an expression for each cell.
 
-Each cell has a value and the number of a *form*: a conversion expression that similar cells share, and that is compiled
-once. If the form is *indirect*, the cell holds a parameter index instead of the value.
+Each cell holds a value and the index of its *form*. A form is a conversion, such as a cast to the column's type, that
+is compiled once and shared by all similar cells. If the form is *indirect*, the cell holds a parameter index instead of
+the value.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Runs a query whose rows are fetched between other statements, isolated from those statements' changes."""
+"""Runs a query whose rows are fetched between other statements, as those of an SQL cursor are.
+
+The query must not see the changes of those statements. It therefore records the transaction's snapshot and writes when
+it opens (`CursorView`), and computes each batch against that state.
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
 """The approximate total number of entries that are buffered while spans are merged."""
 _SIEVED_MIN: Final = 8
-"""With fewer row keys than this, fetching all rows is faster than building primary index spans to filter the keys."""
+"""With fewer row keys than this, fetching them all is faster than filtering them by primary key range (`_to_fetch`)."""
 
 
 def pairs(

@@ -1,7 +1,8 @@
 """Prunes partitions before a statement runs, using the values of that execution.
 
-A scan needs the partitions that can contain rows matching its conditions. An INSERT needs those that its rows belong
-to. An UPDATE or DELETE needs those that it reads, and those that rows can move to.
+For example, `WHERE day = $1` on a table partitioned by day needs one partition, which is known only once $1 is. A scan
+needs the partitions that can contain rows matching its conditions. An INSERT needs those that its rows belong to. An
+UPDATE or DELETE needs those that it reads, and those that rows can move to.
 
 Invariant: a value that is unknown before the statement runs excludes no partition, so the chosen set is never too
 small. The one exception is an INSERT, which can omit the partitions of unknown rows and open them at run time
@@ -177,7 +178,7 @@ class PartitionChoice:
         for conditions in self._conditions:
             number = conditions.number
             _descend(catalog, self._scanned[number], partial(conditions.select, values), read.setdefault(number, {}))
-        # A planner rule removed the scan, but might not when replanning.
+        # The optimizer removed these scans from the plan. They get all partitions, because a new plan might keep them.
         for number in self._scanned.keys() - read.keys():
             _descend(catalog, self._scanned[number], _all, read.setdefault(number, {}))
         changed: dict[int, Found] = {}

@@ -1,6 +1,9 @@
 """Decides how to keep a plan from seeing its own writes, and from reordering or repeating side effects. PURE.
 
-`Executable` calls `precautions_for` once per plan, and follows the resulting flags in every execution.
+The executor processes rows in batches, and at READ COMMITTED retries a statement that finds a concurrently modified
+row. PostgreSQL does neither, so both must be unobservable. The remedies, such as running row by row or setting a
+savepoint, are costly, so each plan gets only those that it needs. `Executable` calls `precautions_for` once per plan,
+and follows the resulting flags in every execution.
 """
 
 from __future__ import annotations
@@ -105,7 +108,10 @@ def _shows_order(plan: list[nodes.Node], changes: list[nodes.Modification], foun
 
 
 def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
-    """Yield the nodes of each step that processes a whole batch. An inlined body can appear in several steps."""
+    """Yield the expression nodes of each step that processes a whole batch.
+
+    The body of an inlined function can appear in several steps.
+    """
     for node in plan:
         if isinstance(node, nodes.Insert):
             steps: tuple[Any, ...] = node.statement.defaults, node.statement.conflict

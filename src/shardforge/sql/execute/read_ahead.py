@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.operators.scans import TableScanOperator
 
 SHARE_MIN: Final = max(2, BATCH_ROWS // 64)
-"""The outer rows share one batch of entries. Each gets at least this many, if its scan needs them."""
+"""A batch of entries is divided among the outer rows. Each row's share is at least this, if its scan needs as many."""
 
 
 class ReadAhead:

@@ -39,7 +39,10 @@ _WAITING = (*_NUMBERING, *_SNAPSHOTS, *_VALIDATING, "has_largeobject_privilege",
 
 
 def may_wait(values: Any) -> bool:
-    """Whether evaluation can wait, as it can in volatile functions, in user-defined functions, and for `xmin`."""
+    """Whether evaluating the expressions can suspend the statement.
+
+    Volatile functions, user-defined functions and reads of `xmin` can.
+    """
     return any(_waits(node) for node in walk.nodes(values))
 
 
@@ -71,7 +74,10 @@ def _is_constant(part: Expression) -> bool:
 
 
 def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
-    """Whether the predicate only compares outer columns. Lazy columns are excluded: their subqueries need a row."""
+    """Whether the predicate only compares columns of an enclosing query, and so is constant for this scan.
+
+    A `LazyColumn` is excluded, because it runs a subquery, which needs a row.
+    """
     columns = walk.references(part)
     if not columns or not columns.isdisjoint(layout) or walk.has(part, LazyColumn):
         return False

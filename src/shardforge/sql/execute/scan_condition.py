@@ -41,7 +41,7 @@ _OPERATORS: Final[dict[Any, str]] = {
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
 _SPARED_MIN: Final = 3
-"""The remaining condition decodes its own columns first, if that saves decoding this many per rejected row."""
+"""The rest of the condition runs on a partial decoding if it leaves at least this many scanned columns unused."""
 
 
 @final

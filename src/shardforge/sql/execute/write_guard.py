@@ -1,8 +1,9 @@
 """Rejects rows that were encoded for an outdated table definition, or whose table is not locked (rule R12).
 
-Code that passes rows or files to a transaction also passes the table descriptor that it encoded them with. The check
-runs at that point and not at COMMIT: the table lock blocks other sessions' DDL until the end, but the transaction's own
-DDL can still change the table later.
+This is a safety check against bugs: such rows could, for example, lack their entries in a new index. Code that passes
+rows or files to a transaction also passes the table descriptor that it encoded them with. The check runs at the write
+and not at COMMIT, because the transaction's own DDL can legitimately change the table in between. The table lock blocks
+other sessions' DDL until the transaction ends.
 """
 
 from __future__ import annotations
@@ -40,10 +41,10 @@ def _row_format(table: Table) -> tuple[object, ...]:
 
 
 def _maintains(writer: Table, current: Table) -> bool:
-    """Whether a writer maintains all indexes and constraints of the current definition.
+    """Whether rows encoded with the descriptor `writer` maintain all indexes and constraints of `current`.
 
-    Only public indexes count, because a concurrent index build waits for the writers of each state before it enters the
-    next.
+    Only public (fully built) indexes count. A concurrent index build goes through several states, and before each
+    change of state waits for the transactions that use the previous one.
     """
     written = {index.number for index in writer.indexes if index.state != "delete_only"}
     needed = {index.number for index in current.indexes if index.state == "public"}

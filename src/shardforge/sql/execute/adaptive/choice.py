@@ -1,7 +1,8 @@
-"""Finds the first rows of an ordering by alternating between two plans, with a growing budget of rows to read.
+"""Runs `ORDER BY ... LIMIT` by alternating between two plans, with a growing budget of rows to read.
 
-A plan that exceeds the budget is abandoned, and the other plan starts. When both have failed, the budget is multiplied
-by GROWTH and they start again. No row is returned until one plan has finished.
+One plan reads rows in order and stops early, and the other sorts all matching rows. Which is cheaper depends on the
+data and the parameters. A plan that exceeds the budget is abandoned, and the other plan starts. When both have failed,
+the budget is multiplied by GROWTH and they start again. No row is returned until one plan has finished.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
-"""The right side's index entries are first counted when hashing this many would be cheaper than the lookups."""
+"""Counting the right side's index entries starts when the lookups so far cost as much as hashing this many rows."""
 GROWTH: Final = 4
 HASHED_FOR_A_LOOK_UP: Final = 8
 """A table of unknown size is hashed once it has at most this many rows per lookup done so far."""

@@ -26,9 +26,10 @@ _SELF_CONTAINED: Final = (
 
 
 def may_compile_late(plan: nodes.Node) -> bool:
-    """Whether the operators above a plan need to know only its columns.
+    """Whether a plan can be compiled lazily, because the operators above it need to know only its columns.
 
-    They need more if the plan caches rows that a WITH must reset, or reads a catalog table that a join narrows.
+    They need the compiled operators if the plan caches rows that an enclosing WITH must reset, or scans a catalog table
+    into which a join pushes its keys.
     """
     return all(isinstance(node, _SELF_CONTAINED) for node in nodes.all_below(plan))
 

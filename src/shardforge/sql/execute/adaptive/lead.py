@@ -21,9 +21,10 @@ GROWTH: Final = 4
 class Lead(Prelude):
     """The operator for `nodes.Lead`, which has one plan for each input that could start the join.
 
-    Each candidate input has a limit on its index entries. Each round counts up to a larger fraction of those limits, so
-    the cost of counting is proportional to the size of the chosen input. If every input exceeds its limit, the first
-    plan runs.
+    The planner gives each candidate input a limit, and the input qualifies if it has no more index entries than that.
+    Entries are counted in rounds: up to a small fraction of each limit, then up to GROWTH times as many, and so on. The
+    first input whose count completes wins, so counting costs time in proportion to that input's size. If every input
+    exceeds its limit, the first plan runs.
     """
 
     def __init__(self, plans: list[Operator], node: nodes.Lead) -> None:

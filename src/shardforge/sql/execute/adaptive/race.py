@@ -1,8 +1,9 @@
 """Defines a scan that switches to another index (a *rival*) if that index turns out to have few matching entries.
 
-The planned scan starts, and remembers the keys of the rows that it returns. At growing intervals, the entries of each
-rival are counted, up to a limit proportional to the rows read so far. The first rival within its limit takes over, and
-the rows that were already returned are dropped from its output.
+For example, with `a = $1 AND b = $2`, either index can be the selective one, depending on the parameters. The planned
+scan starts, and remembers the keys of the rows that it returns. At growing intervals, the entries of each rival are
+counted, up to a limit proportional to the rows read so far. The first rival within its limit takes over, and the rows
+that were already returned are dropped from its output.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from shardforge.sql.execute.pairs import KeptEntries, entries_up_to
 from shardforge.sql.plan import nodes
 
 FIRST_ROWS: Final = limits.declare(__name__, "FIRST_ROWS", 32, small=2)
-"""Before the rivals are first counted, the scan reads at least this many rows, and as many as are wanted."""
+"""The scan reads at least this many rows before it first counts the rivals' entries."""
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 400, small=2)
 """The minimum number of entries to count if the rivals are counted before the scan starts."""
 MARGIN: Final = 2

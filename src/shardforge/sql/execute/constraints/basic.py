@@ -77,7 +77,7 @@ class RowRules:
         self.looks_at_values = bool(
             self._checks or self._generated or self._domains or self._within or change.partitions
         )
-        """Whether there is any rule other than NOT NULL."""
+        """Whether there is anything to compute or check other than NOT NULL."""
         self.shown_above: Callable[[Row, Any], str] | None = None
         """Formats a row for error messages, if the statement targets a partitioned ancestor of this table."""
         self._on_conflict: RowRules | None = None
@@ -85,7 +85,7 @@ class RowRules:
     def of_update(self, named: frozenset[int]) -> RowRules:
         """Return the rules for updated rows.
 
-        As in PostgreSQL, only the columns in `named` are generated and checked.
+        As in PostgreSQL, generated values and domain checks are computed only for the columns in `named`.
         """
         if not self._generated and not self._domains:
             return self

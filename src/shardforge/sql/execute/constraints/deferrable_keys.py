@@ -1,9 +1,10 @@
 """Schedules the checks of deferrable PRIMARY KEY and UNIQUE constraints, and of exclusion constraints.
 
 These are checked at the end of the statement or transaction. Until then two rows can have the same deferrable key, so
-its index entries use the format of a non-unique index. This module decides when each check runs, and `guarded` performs
-it. A *guard* is a key shared by all rows that can conflict. A *claim* is a lock under a guard that shows a row's
-uncommitted values to other transactions.
+its index entries use the format of a non-unique index, and locking an entry cannot exclude a concurrent duplicate.
+Instead, all rows that can conflict share a key, called a *guard*. A writer takes a lock under the guard, called a
+*claim*, which shows its row's uncommitted values to other transactions. This module decides when each check runs, and
+`guarded` performs it.
 
 As in PostgreSQL, a row whose check is postponed first gets an *early* check, which never waits or raises an error. A
 row that passes needs no further check: later writers wait for its claim, and it never waits for them.
@@ -120,7 +121,11 @@ async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: R
 
 
 async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> None:
-    """Recheck rows whose checks may have relied on a row that was removed unchecked. Runs last. Raises 23P01."""
+    """Recheck the neighbours of the rows in `gone`, which were removed before their own check. Raises 23P01.
+
+    A neighbour may have passed only because it was compared with such a row (`Exclusion.hidden_by`). This runs after
+    the other checks.
+    """
     for some in run.spools.groups(gone, CHECKED_MAX):
         conflict = await index.check(await index.hidden_by(some, run), run)
         if conflict is not None:
@@ -129,9 +134,9 @@ async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> N
 
 
 async def _still_written(due: Sequence[_Due], run: Run) -> list[tuple[bytes, Row]]:
-    """Return the entries, with their rows, that the transaction has not since removed.
+    """Return (entry, row) for the queued rows whose index entries the transaction has not since removed.
 
-    An entry that replaced one of them has its own check.
+    If an update replaced an entry, the new entry is queued for its own check.
     """
     rows, buffered = {entry: row for entry, row, _ in each(due)}, run.transaction.writes.values
     intents = await run.transaction.intents_on([entry for entry in each(rows) if entry not in buffered])

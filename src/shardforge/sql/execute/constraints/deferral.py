@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 TASK_BYTES: Final = 4096
 """The approximate plan memory that one task keeps alive."""
 FEW_TASKS: Final = limits.declare(__name__, "FEW_TASKS", 1024, small=2)
-"""Memory is counted only for tasks beyond this number, because the first plans are probably cached anyway."""
+"""Only tasks beyond this number are charged to the memory budget. The first ones' plans are probably cached anyway."""
 
 
 class DeferralMark(NamedTuple):
@@ -53,9 +53,7 @@ class Deferral:
         self._everything: bool | None = None
         """The timing from the last SET CONSTRAINTS ALL."""
         self._single: dict[int, bool] = {}
-        """Whether each constraint is deferred, by oid, if it was set individually since the last SET
-        CONSTRAINTS ALL.
-        """
+        """The timings set by name since the last SET CONSTRAINTS ALL, by oid. True means deferred."""
 
     def __bool__(self) -> bool:
         return self._checks is not None and self._checks.length > 0

@@ -126,7 +126,8 @@ class Viewer:
 def current_viewer(context: EvalContext) -> Viewer:
     """Return the viewer for the current user.
 
-    A statement that runs on behalf of a session in another process cannot use this, and is handed back to that session.
+    This needs the session's privileges. If another process is running the statement on the session's behalf, the
+    statement is handed back to the session's own process.
     """
     return Viewer(context.session.access, context)
 

@@ -26,9 +26,9 @@ class EarlyChecks:
         self._open: dict[int, bytes] = {}
         """The index entries of the rows that have not passed an early check, by ticket."""
         self.provisional: list[tuple[bytes, bytes]] = []
-        """The locks that those rows hold, as (guard, claim).
+        """The locks held by the rows that have not passed, as (guard key, claim key). See `guarded` for these terms.
 
-        They make later writers wait, but no check relies on them.
+        They make later writers wait, but no check relies on them, so they can be released before a wait.
         """
 
     def ticket(self, entry: bytes) -> int:

@@ -45,7 +45,7 @@ READ_AT_ONCE: Final = limits.declare(__name__, "READ_AT_ONCE", 256, small=2)
 MANY: Final = limits.declare(__name__, "MANY", 32, small=2)
 """A group with at least this many new rows is checked with a single scan."""
 OTHERS_EACH: Final = 100
-"""That scan is abandoned if it finds more than this many entries per new row."""
+"""The single scan of a large group is abandoned if it finds more than this many entries per new row."""
 COMPARED_MAX: Final = 256
 """An error reports the oldest of at most this many conflicting rows."""
 
@@ -181,10 +181,11 @@ class Exclusion(GuardedIndex):
         return None
 
     async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
-        """Return this transaction's rows that follow the removed ranges in the index, so that they are rechecked.
+        """Return this transaction's rows that directly follow the removed ranges in the index, for a recheck.
 
-        Each was compared only with its neighbour. If that neighbour lay inside a longer range, an overlap with the
-        longer range was missed.
+        A new range is compared only with its neighbour, which is sufficient only if that neighbour is checked too.
+        Suppose that [1,10) exists, and the transaction adds [2,3) and [5,6). [5,6) passes against [2,3). If [2,3) is
+        then removed before its check, the overlap of [5,6) with [1,10) is missed.
         """
         transaction, entries = run.transaction, self._entries
         spans: list[Bounds] = []
@@ -267,9 +268,10 @@ class Exclusion(GuardedIndex):
     async def _near(
         self, new: NewRow, since: NewRow | None, skipped: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> AsyncGenerator[_Stored]:
-        """Yield the rows that can conflict with a new one.
+        """Yield the stored rows that can conflict with a new row.
 
-        Ranges are read backwards, to the first that starts earlier.
+        For ranges, each span is read backwards, and reading stops at the first range that starts before the new one and
+        is not in `doubtful`.
         """
         are_ranges, key = self._comparison.in_order, self._comparison.key
         spans = self._spans(new, since)

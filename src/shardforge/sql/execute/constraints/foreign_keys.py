@@ -84,8 +84,8 @@ class ForeignKeys:
             reference.expect(task, changes, run, alone=alone)
 
     def referenced(self, rows: Sequence[Row], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
-        """Yield the keys that the checks of new rows will lock at the end of the statement, with their lock
-        requests.
+        """Yield (key, lock request) for each row that the checks of these new rows will lock at the end of the
+        statement.
         """
         for reference in self._references:
             if not context.deferral.deferred(reference.key):
@@ -198,7 +198,8 @@ class _Reference:
             elif not is_kept(run.transaction, key):
                 found.append((values, key))
         present: list[Values] = []
-        # The first missing row almost always fails the statement, so do not wait for later rows until that is decided.
+        # The first pass stops at a missing row, which almost always fails the statement, to avoid waiting for later
+        # locks.
         for policy in (WaitPolicy.REQUIRED, WaitPolicy.FOUND):
             keys = Pile(key for _, key in each(found))
             held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
@@ -212,9 +213,12 @@ class _Reference:
         return present
 
     def _try_lock(self, values: Values, run: Run) -> bool:
-        """Try to lock the row with this primary key without waiting. Returns False if the general path is needed."""
+        """Try to lock the referenced row by its primary key, without waiting.
+
+        Returns False if the general path is needed.
+        """
         if len(run.transaction.locks) >= LOCKS_MIN:
-            return False  # only `lock` escalates many locks to spans
+            return False  # `try_lock` cannot escalate many row locks to a span lock
         key = self._key_of(values, run.exec.session) if self._keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
         return lock is not None and lock.value is not None

@@ -1,7 +1,9 @@
 """Checks new rows against a deferrable key or an exclusion constraint, allowing for concurrent transactions.
 
-A *guard* is a key shared by all rows that can conflict with each other. A *claim* is a lock under a guard that shows a
-row's uncommitted values to other writers. A check has three steps:
+Conflicting rows, such as two overlapping bookings of one room, have different index entries, so locking the entries
+would not reveal the conflict. Instead, all rows that can conflict share a key, called a *guard*: here, the room. A
+writer takes a lock under the guard, called a *claim*, which shows its row's uncommitted values to other writers. A
+check has three steps:
 
 1. Claim the values.
 2. Compare them with the latest committed rows and with the transaction's own rows.
@@ -10,8 +12,8 @@ row's uncommitted values to other writers. A check has three steps:
 If a row conflicts with another transaction's claim, or with an entry that another transaction is deleting, it releases
 its claim, waits and retries.
 
-Invariant: a row passes only on a snapshot taken after its claim. So for each competing row, either it is in that
-snapshot, or its claim was listed, or its check will see this row's claim.
+Invariant: a row passes only on a snapshot taken after its claim. So a competing row cannot be missed: either it is in
+that snapshot, or step 3 sees its claim, or its own check will see this row's claim.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ type Values = Sequence[Any]
 PAIRS_MAX: Final = limits.declare(__name__, "PAIRS_MAX", 100_000, small=4)
 """If more comparisons than this are needed, new rows simply wait for the other claims in their group."""
 _UNWRITTEN: Final = b""
-"""A placeholder for a proposed row's entry. A stored row can have the same real entry, and must still conflict."""
+"""Replaces the index entry of a row that ON CONFLICT has not written yet.
+
+A stored row can have the same entry as the real one, and must not be mistaken for the new row itself.
+"""
 
 
 class NewRow(NamedTuple):
@@ -215,7 +220,10 @@ class GuardedIndex(ABC):
 
 
 async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Conflict | Blocked | None:
-    """Return what prevents inserting a row with ON CONFLICT DO NOTHING, or None, in which case it keeps its claims."""
+    """Check a row for ON CONFLICT DO NOTHING, and return the conflict or the transaction that it must wait for.
+
+    Returns None if the row can be inserted. Only then are its claims kept.
+    """
     transaction = run.transaction
     taken: list[Claims] = []
     for index in indexes:

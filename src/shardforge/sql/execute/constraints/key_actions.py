@@ -188,9 +188,9 @@ class Incoming:
             await run.exec.session.audit_use("update", (Need("r", child.table.id, "w", columns),))
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
-            run.transaction.writes.hidden = None  # the search must see the writes of those triggers
+            run.transaction.writes.hidden = None  # the search must see the writes of BEFORE STATEMENT triggers
             changes: Sequence[Changed] = []
-            # Change no row yet: its new value could match a key of a later group.
+            # Collect all changes before applying any, or a row's new value could match a key in a later group.
             for group in run.spools.groups(lost, NO_LIMIT):
                 made = self._changes(await self._referring(group, run, strength), group, action, columns, run)
                 changes = run.spools.extended(changes, made)

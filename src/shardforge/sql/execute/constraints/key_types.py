@@ -82,7 +82,10 @@ def _assigned(theirs: int, column: Column) -> Convert | None:
 
 
 def _loose_order(target: Table, column: Column) -> str:
-    """Return the recorded collation order that defines equality for a referenced column, or "" for type equality."""
+    """Return the order under which a referenced column's nondeterministic collation defines equality.
+
+    Returns "" for a deterministic collation, where the type's own equality applies.
+    """
     if not is_nondeterministic(column.collation):
         return ""
     order = order_of(column.collation)
@@ -139,9 +142,9 @@ class KeyTypes:
         self._collations = dict(zip(key.columns, orders, strict=True))
         self._source = source
         self._is_renewed = any(other.type_oid == oids.CITEXT and other.id not in older for other in others)
-        """Whether a value with U+0130 can reference one with i.
+        """Whether a referenced citext column treats U+0130 (dotted capital I) as equal to i.
 
-        A lookup in an older-format index would miss that row.
+        An index of the older format distinguishes them, so a lookup in it could miss a referencing row.
         """
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]
 

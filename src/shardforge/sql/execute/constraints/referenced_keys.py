@@ -34,7 +34,10 @@ class ReferencedKeys:
         """Whether these are row keys. Otherwise they are the keys of index entries that point to the rows."""
 
     def of(self, values: Sequence[Any], user: HasCatalog) -> bytes | None:
-        """Return the key for these values, or None if no partition in the catalog of `user` would hold it."""
+        """Return the key for these values, or None if the table is partitioned and no partition accepts them.
+
+        `user` is the session or DDL statement whose catalog supplies the partitions.
+        """
         parts = self._referenced.parts
         if parts is None:
             own = [values[place] for place in self._order]

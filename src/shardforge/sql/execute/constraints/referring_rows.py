@@ -1,8 +1,8 @@
-"""Finds the rows of one stored table that reference given keys, using an index or a full scan.
+"""Finds and locks the rows of one table or partition that reference given keys, by index or by full scan.
 
-The search uses a snapshot taken after the keys were locked, so it misses no row that committed in the meantime. Under
-REPEATABLE READ, the latest committed state is searched too, and a row that is missing from the transaction's snapshot
-causes a serialization failure.
+`key_actions` uses this after a referenced key is deleted or updated. The search uses a snapshot taken after the keys
+were locked, so it misses no row that committed in the meantime. Under REPEATABLE READ, the latest committed state is
+searched too, and a row that is missing from the transaction's snapshot causes a serialization failure.
 """
 
 from __future__ import annotations

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.context import Run
 
 _GATHERED: Final = 0
-"""A special item count: the entry's items are in a separate list, which can still grow."""
+"""An item count which means that the items do not follow the header, but are in `_gathered`, where more can
+be added.
+"""
 
 
 class Deferrable(Protocol):
@@ -132,7 +134,9 @@ class WorkQueue:
             yield_point()
 
     def referenced(self, tasks: Container[Task], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        """Yield the keys that these tasks lock before they do anything else."""
+        """Yield the keys that the foreign key checks at the head of the queue will lock, so they can be locked
+        together.
+        """
         for pending in self.pending(tasks):
             keys_of = pending.task.referenced
             if keys_of is None:

@@ -89,7 +89,8 @@ class _Arbiters:
         row = self._own(row)
         found = {self._target.writer.row_key(row): self._row_wish} if self._primary else {}
         for index in self._meant(run) if self._assumed else self._indexes:
-            for entry in index.entries(row, run):  # a stale index raises an error, since the key could be another row's
+            # This raises for a stale index, in which the key could be another row's.
+            for entry in index.entries(row, run):
                 if entry.unique:
                     found[entry.key] = self._entry_wish
         return found
@@ -220,9 +221,9 @@ class Conflict:
         tests = present((Feature.ROW_TESTS, has_tests))
         waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
         self.runs_through = not waits and not may_wait(rules_of(target.change))
-        """Whether the clause can wait only for row locks.
+        """Whether row locks are the only thing that the clause can wait for.
 
-        If so, locks can be acquired before their rows are processed.
+        If so, the locks of later rows can be requested before those rows are processed.
         """
         self._are_apart = not waits and UPSERT_TOGETHER.allows(target.features | tests, fast_paths=compiler.fast_paths)
         """Whether rows with different keys can be inserted and updated in any order without a visible difference."""

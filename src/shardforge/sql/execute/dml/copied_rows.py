@@ -29,7 +29,7 @@ type Blame = Callable[[int, DatabaseError], None]
 
 
 class CopiedRows:
-    """The INSERT that implements one COPY."""
+    """Runs the INSERT plan of one COPY. Each method with a `blame` argument calls it to identify the failing row."""
 
     def __init__(self, executable: Executable, context: ExecContext, table: Table) -> None:
         """`table` is the descriptor that the COPY and its worker use to parse and encode values."""

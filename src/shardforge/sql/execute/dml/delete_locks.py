@@ -1,4 +1,8 @@
-"""Requests a DELETE's remote locks on rows and unique index entries in one round trip (`txn.statement_locks`)."""
+"""Requests a DELETE's remote locks on rows and unique index entries in one round trip (`txn.statement_locks`).
+
+Otherwise the rows would be locked first and their entries afterwards, which takes two round trips. The entries are
+predicted from the values that the scan has read.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ class DeleteLocks:
         self._places = places
 
     async def ask(self, found: Mapping[bytes, Row], run: Run) -> None:
-        """Request locks on rows that were read, and on their entries as of that read. Call `drop_ahead` afterwards."""
+        """Request locks on the rows that were read, and on the unique entries that their values imply.
+
+        The caller must later call `drop_ahead`, which releases the locks that were not used.
+        """
         if len(found) > KEYS_A_CALL:
             return
         rows = [tuple([source[place] for place in self._places]) for source in found.values()]

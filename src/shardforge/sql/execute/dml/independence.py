@@ -1,8 +1,8 @@
 """Decides whether an UPDATE can process its rows in portions, with the same result as processing all at once.
 
-Portions are not possible if keys make the rows depend on each other: a row can take a unique key that a later row
-frees, and foreign key actions apply to all rows at the end of the statement. Such rows go through each step together,
-and are held between steps in lists that can spill to disk.
+It cannot if it changes keys, because the rows then depend on each other. In `SET id = id + 1`, a row takes a unique key
+that a later row frees. Foreign key actions also apply to all rows together, at the end of the statement. In such an
+UPDATE, all rows complete each step before the next begins, and are held in lists that can spill to disk.
 """
 
 from __future__ import annotations

@@ -40,7 +40,10 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 _LISTS: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
-"""The source nodes of a long VALUES list and of unnest(). All their batches but the last are full."""
+"""The plan nodes of a long VALUES list or of unnest().
+
+Only their last batch can be short, so a short first batch contains all rows of the statement.
+"""
 
 
 USE_DEFAULT: Final = object()
@@ -178,7 +181,10 @@ class Insert(TableOperator):
         self.ends_as_whole = target.fires or any(
             one.id in tables or node.change.within or (one.bound and self._partitioned) for one in referenced
         )
-        """Whether a COPY must finish all batches together, because triggers fire or a row can reference a later one."""
+        """Whether a COPY must postpone its queued checks and AFTER triggers until its last batch.
+
+        It must if triggers fire, or if a row can reference one in a later batch.
+        """
         locks = any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         self._keep_apart = not self.singly and (locks or any(reads_table(node.source, oid) for oid in tables))
         single = self._source.single if isinstance(self._source, ValuesScan) else None

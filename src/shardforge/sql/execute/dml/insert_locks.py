@@ -1,8 +1,9 @@
 """Requests all the remote locks of an INSERT ... VALUES in one round trip (`txn.statement_locks`).
 
-The locks cover the keys of the new rows and the rows that they reference. Each key has a `Wish`, which describes the
-lock that it needs. The key of a single row can be a sequence's next value, which is then allocated in the same round
-trip. With ON CONFLICT, the keys in the arbiter indexes come first and determine whether the others are locked.
+An INSERT locks the keys of its new rows, and later the rows that their foreign keys reference. Requesting both in
+advance saves a round trip. A `Wish` describes the lock wanted on one key. If a single row's key is the next value of a
+sequence, that value is allocated in the same round trip. With ON CONFLICT, the keys in the arbiter indexes are locked
+first, and the other keys only if there is no conflict.
 """
 
 from __future__ import annotations
@@ -107,10 +108,10 @@ class InsertLocks:
 
 
 class ProposalsAhead:
-    """Requests the keys of the next proposed rows ahead of time.
+    """Requests the locks of upcoming ON CONFLICT rows in advance, while the rows are processed one at a time.
 
-    A wait or a trigger releases these locks. To limit waste, each request covers at most twice as many rows as were
-    processed after the previous one.
+    A wait or a trigger releases the locks that are still unused, and they must be requested again. To limit that waste,
+    each request covers at most twice as many rows as were processed since the previous request.
     """
 
     def __init__(self, proposed: Sequence[Proposal]) -> None:
@@ -130,7 +131,10 @@ def _joined(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
 
 
 class KeyPredictor:
-    """Predicts, from its parameters, the keys that a single-row INSERT will lock."""
+    """Predicts, from its parameters, the keys that a single-row INSERT will lock.
+
+    This lets the keys of several upcoming executions be locked together.
+    """
 
     def __init__(
         self, locks: InsertLocks, values: Sequence[tree.Expression], given: Callable[[Row], Row], key: Iterable[int]

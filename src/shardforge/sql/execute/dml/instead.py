@@ -1,4 +1,4 @@
-"""Implements DML on views with INSTEAD OF triggers. Each row goes to the triggers, and is not stored otherwise.
+"""Implements DML on views with INSTEAD OF triggers. Each row is only passed to the triggers, and is never stored.
 
 Source: PostgreSQL 15, src/backend/commands/trigger.c (ExecIRInsertTriggers and related functions).
 """

@@ -1,10 +1,14 @@
 """Writes the logical replication journal of published tables (`catalog.replication.journal`).
 
-The journal records, as *steps*, the row changes that cannot be reconstructed from committed row versions, such as an
-insert that the same transaction later deletes. Each change is passed to this module before it is applied.
+Logical replication derives most changes from the committed row versions. Some changes leave no trace there, such as an
+insert that the same transaction later deletes. The journal records these, as *steps*. `Target` passes each change to
+this module before applying it.
 
-A statement's updates are ordered so that replaying them never duplicates a unique key. If updates exchange keys in a
-cycle, one is split into two steps: the old row leaves first, and the new row arrives last.
+A subscriber replays updates one at a time, so a statement's updates are ordered such that no unique key is ever
+duplicated. If they exchange keys in a cycle, as when two rows swap ids, one update is split into two steps: its old row
+is removed first, and its new row is added last.
+
+Terms: an update *gives* the unique keys that it releases, and *takes* those that it acquires.
 """
 
 from __future__ import annotations
@@ -66,8 +70,9 @@ def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
 def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, account: Account) -> Iterator[Step]:
     """Yield the steps in an order that can be replayed.
 
-    `freed` contains all keys that the updates release, and `free` collects them as the steps are yielded. Only the
-    updates that acquire the key of a later one are held in memory. Can raise 53200.
+    `freed` contains every key that the updates release. `free` starts empty, and collects the keys that the steps
+    yielded so far have released. An update is held in memory only if it needs a key that a later update releases. Can
+    raise 53200.
     """
     waiting: list[_Update] = Pile()
     for update in each(updates):

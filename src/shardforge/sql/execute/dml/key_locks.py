@@ -1,9 +1,12 @@
 """Locks the unique keys that updated rows release and acquire (rule R11).
 
-An UPDATE locks all its rows before it computes any new value, with the weaker lock that suffices if no key changes.
-PostgreSQL works row by row, and takes the right strength immediately. To avoid deadlocks that PostgreSQL would not
-have, a statement that must wait for a key first releases the row locks that PostgreSQL would not hold yet. After the
-wait it reacquires them, and is retried if one of those rows has changed.
+An UPDATE locks all its rows before it computes any new value, with the NO KEY UPDATE lock that suffices if no key
+changes. PostgreSQL works row by row, and takes the right strength immediately. So if the first row must wait for a key,
+this executor holds the later rows and PostgreSQL does not. That would cause an extra deadlock if the key's holder wants
+one of those rows.
+
+Before such a wait, the statement therefore releases the row locks that PostgreSQL would not hold yet. After the wait it
+reacquires them, and is retried if one of those rows has changed.
 """
 
 from __future__ import annotations
@@ -36,7 +39,9 @@ class KeyChange(NamedTuple):
 
 
 class FirstLocks:
-    """Tracks the first rows that a statement has locked for modification, across all its attempts."""
+    """Remembers up to BATCH_ROWS of a statement's row locks, across its attempts, so that it can release them for a
+    wait.
+    """
 
     def __init__(self, *, has_savepoint: bool) -> None:
         """`has_savepoint` means that the statement rolls back its writes when it is retried."""
@@ -88,8 +93,8 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
         await _ask_ahead(changes, transaction)
         if first is not None and first.may_give_back(transaction):
             return await _lock_row_by_row(changes, first, transaction)
-        # Lock rows first: each row already flushed to its shard needs its own call, which would release the entries
-        # that were locked ahead.
+        # Lock the rows before the entries. A row whose write was already flushed to its shard needs a separate request,
+        # which would release the entry locks that `_ask_ahead` obtained.
         rows = [one.row for one in changes if one.row in one.old]
         entries = [key for one in changes for key in one.old if key != one.row]
         await transaction.lock(rows + entries, LockStrength.UPDATE, WaitPolicy.LEAVING)

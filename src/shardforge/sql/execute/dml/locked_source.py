@@ -67,7 +67,9 @@ class _Narrowing:
 
 
 def is_lazy(source: nodes.Node) -> bool:
-    """Whether a row-by-row statement must not read ahead in its source. A CTE can have side effects too."""
+    """Whether a row-by-row statement must read its source lazily, because it has side effects or reads a CTE
+    that may.
+    """
     return has_effects(source) or walk.has(source, nodes.CteScan)
 
 
@@ -114,8 +116,8 @@ class LockedSource:
     async def rows(self, run: Run, *, in_turn: bool = False) -> Sequence[tuple[bytes, Row]]:
         """Return the locked (row key, source row) pairs. Raises Restart if a row has changed since the snapshot.
 
-        With `in_turn`, the caller itself rejects a row that a trigger or function has modified, when it reaches that
-        row.
+        It also raises 27000 if a trigger or function of this statement has modified a row. `in_turn` leaves that check
+        to the caller, which makes it when it reaches the row.
         """
         found = await (self._searched(run) if self.scan is None else self._known(self.scan, run))
         if not in_turn:
@@ -238,7 +240,7 @@ class LockedSource:
                 batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
 
     async def _locked_run(self, rows: Sequence[Row], run: Run, before: int) -> dict[bytes, Row]:
-        """Like `_locked`, but in one step if possible. `before` is the number of rows already locked."""
+        """Like `_locked`, but first try to lock all rows in one call. `before` is the number of rows already locked."""
         found = self._by_keys(rows, run)
         if await run.transaction.lock_unchanged(list(found), self._strength, before):
             self._check_untouched(found, run)
@@ -251,7 +253,10 @@ class LockedSource:
         return found
 
     async def _again(self, kept: Sequence[Row], run: Run, narrowing: _Narrowing | None) -> Sequence[tuple[bytes, Row]]:
-        """Restore rows that `_lock_all` has saved. The rest of the source has run since, and may have modified them."""
+        """Rebuild (key, row) pairs from the items that `_lock_all` saved.
+
+        The rest of the source has run since then, so the rows are checked again for modifications by this statement.
+        """
         if written := run.written:
             kept = [item for item in kept if item[0] not in written]
         keys = [item[0] for item in kept]

@@ -51,7 +51,7 @@ class Merge(Change):
             parts += change.modifiers if isinstance(change, TableOperator) else [change]
         by_operation = {part.operation: part for part in parts}
         self._announced = [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation]
-        """One part per operation, so that the statement-level triggers of each operation fire once."""
+        """One modifier for each of INSERT, UPDATE and DELETE, so that its statement-level triggers fire only once."""
         updaters = [change.updater for change in changes if isinstance(change, Update)]
         for updater in updaters:  # UPDATE OF considers the columns of all clauses
             updater.assign(frozenset().union(*(other.assigned for other in updaters)))

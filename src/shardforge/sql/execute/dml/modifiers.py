@@ -53,7 +53,7 @@ def rows_before(error: DatabaseError, run: Run) -> int:
 
 
 class Modifier:
-    """One operation of a statement on a table."""
+    """The base class for one operation (INSERT, UPDATE or DELETE) that a statement performs on a table."""
 
     def __init__(self, target: Target, operation: str, tests: Tests = NO_TESTS) -> None:
         self.target = target
@@ -161,7 +161,12 @@ class Updater(Modifier):
 
     @property
     def strength(self) -> LockStrength:
-        """The initial lock strength. Once a row's triggers have fired, its lock cannot be released for an upgrade."""
+        """The strength with which rows are first locked.
+
+        Usually the weaker lock is taken, and upgraded if a key changes (`key_locks`). With BEFORE triggers the final
+        strength is taken at once, because after they have fired, the lock cannot be released while waiting for an
+        upgrade.
+        """
         return self.target.strength_for(self.assigned) if self.in_turn else LockStrength.NO_KEY_UPDATE
 
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:

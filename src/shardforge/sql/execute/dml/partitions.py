@@ -213,7 +213,7 @@ class PartitionedTarget(Target):
     def __init__(self, change: TableChange) -> None:
         super().__init__(change)
         self.has_reached_watched = False
-        """Whether an execution has added a partition whose checks or triggers can observe earlier rows
+        """Whether any partition added at run time has checks or triggers that can observe earlier rows
         (`is_watched`).
         """
         self._top = _Level(self, change, {attnum: attnum for attnum in self.writer.attnums})
@@ -296,7 +296,9 @@ class PartitionedTarget(Target):
         return not partition.target.rules.fits(partition.down(change.new or ()), ctx)
 
     def moves_in_turn(self, changes: Sequence[Changed], run: Run) -> bool:
-        """Whether a row moves to another partition, and triggers or foreign keys must process the move."""
+        """Whether rows must be updated one at a time, because a row changes partition and there are triggers or
+        incoming foreign keys.
+        """
         followed = self.fires or any(part.referencing for part in self._tables)
         return followed and any(self.leaves_partition(change, run) for change in each(changes))
 

@@ -16,7 +16,10 @@ from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.spilling.spools import KeySet
 
 QUICK_RETRIES: Final = 2
-"""This many retries start at the first changed row. Later ones first lock all remaining rows, to ensure progress."""
+"""The number of times that the statement is retried as soon as it finds a concurrently modified row.
+
+After that it locks all remaining rows before each retry, so that it eventually succeeds.
+"""
 
 
 class RowChange(Protocol):

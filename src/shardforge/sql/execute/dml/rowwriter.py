@@ -44,7 +44,7 @@ class RowWrites:
     """The writes for some rows and their index entries, and the keys among them that must be locked."""
 
     def __init__(self, rows: list[bytes]) -> None:
-        """`rows` lists the row keys, or is empty if they need no lock. It starts `unique`, the list of keys to lock."""
+        """`rows` is the initial list of keys to lock (`unique`): the row keys, or nothing if those need no lock."""
         self.unique = rows
         self.places = list(range(len(rows)))
         """The position of the row that each unique key belongs to."""
@@ -125,7 +125,9 @@ class IndexWriter:
         self._delete_only = index.state == "delete_only"
         self._is_stale = index.state == "stale"
         self.shares_keys = index.unique and index.state in ("write_only", "stale")
-        """Whether a row can still lack its entry while another row with the same key has one."""
+        """Whether this unique index is being built or rebuilt, so a row can lack its entry while a duplicate row has
+        one.
+        """
         self.inverted = index.inverted
         """Whether a row has one entry per term of its values, instead of a single entry."""
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)] if self.inverted else []

@@ -109,7 +109,10 @@ class Target:
 
     @cached_property
     def is_watched(self) -> bool:
-        """Whether a check, a domain or a trigger condition can observe how many rows have been written."""
+        """Whether a check, a domain or a trigger condition can observe the statement's earlier writes.
+
+        Rows must then be written one at a time.
+        """
         return bool(self.change.effects() & BESIDE_WRITES)
 
     @cached_property
@@ -244,7 +247,10 @@ class Target:
             await self.queue_after(UPDATE, changes, run, affected)
 
     def _check_identity(self, action: str) -> None:
-        """Check the replica identity of a table reached through a foreign key. The planner checks the target table."""
+        """Raise the error for a published table that lacks the replica identity that this action needs.
+
+        This catches tables reached by a foreign key action. The planner checks the statement's own target.
+        """
         if action in self.change.refusals:
             raise self.change.refusals[action].error()
 
@@ -316,7 +322,7 @@ class Target:
     async def _lock(
         self, changes: Sequence[Changed], leaving: Sequence[_Leaving], arriving: Sequence[_Arriving], run: Run
     ) -> None:
-        """Lock the unique keys that the rows lose and gain. A row can gain a key that another one loses.
+        """Lock the unique keys that the updates remove and add. One row can take a key that another row gives up.
 
         Can raise 23505 or Restart.
         """

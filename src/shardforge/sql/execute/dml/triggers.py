@@ -46,7 +46,10 @@ class Transition:
     old: list[Record] = field(default_factory=Pile)
     new: list[Record] = field(default_factory=Pile)
     endings: int = 0
-    """The number of times that the AFTER STATEMENT triggers were queued. Only the last instance fires."""
+    """How often the AFTER STATEMENT triggers have been queued.
+
+    Each time supersedes the earlier ones, so they fire once.
+    """
     accounts: dict[str, Account] = field(default_factory=dict)
     """Accounts for the memory of `old` and `new`. A trigger receives each as one value, so they cannot spill."""
 
@@ -139,7 +142,10 @@ class Triggers:
                 run.queue(self._task(trigger, operation, transition, run), [transition.endings])
 
     def _task(self, trigger: Trigger, operation: str, transition: Transition | None, run: Run) -> Task:
-        """Return the task shared by all events of an AFTER trigger. With transition tables, it is per execution."""
+        """Return the `Task` under which all events of an AFTER trigger are queued.
+
+        It is cached with the plan, unless it refers to a `Transition`, which belongs to one execution.
+        """
         known = self._tasks if transition is None else run.memo
         key = (self, trigger.name, operation, transition)
         task: Task | None = known.get(key)

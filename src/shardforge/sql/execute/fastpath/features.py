@@ -2,7 +2,8 @@
 
 A *shortcut* (`shortcuts.py`) is a faster method of modifying rows, and lists the features that it supports. A feature
 that is added here therefore disables every shortcut for the tables that have it, until it is explicitly allowed there.
-A test fails if a new field of a table descriptor is neither read here nor listed as harmless.
+So that no feature is overlooked, a test fails if a new field of a table descriptor is neither read here nor listed as
+harmless.
 """
 
 from __future__ import annotations

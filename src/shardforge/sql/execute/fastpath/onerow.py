@@ -68,7 +68,9 @@ class OneRow(ABC):
         """Record an execution in the table's usage statistics."""
 
     def _is_journal_step(self, store: RowStore, key: bytes) -> bool:
-        """Whether this write needs its own replication journal step, so that subscribers receive it separately."""
+        """Whether this write may have to be recorded in the logical replication journal, which only the general path
+        does.
+        """
         if not self._published or store.transaction is None:
             return False
         note_change(store.transaction, self.table.id)
@@ -129,7 +131,10 @@ class ChangeByKey(OneRow):
     def change_key(
         self, store: RowStore, context: ExecContext, ctx: Parameters, key: bytes
     ) -> list[Row] | MissingRow | None:
-        """Continue `try_change` once the key is known. A leader starts here, with the key that it received."""
+        """Continue `try_change` once the key is known.
+
+        A shard leader that runs the change for a session in another process starts here, with the key that it received.
+        """
         if self._is_journal_step(store, key):
             return None
         if self._filter is None:

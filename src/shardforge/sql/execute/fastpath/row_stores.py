@@ -1,8 +1,10 @@
-"""Defines the stores in which a single-row change locks and writes, behind one interface for `onerow.py`.
+"""Gives the single-row fast path (`onerow.py`) one interface for locking and writing, wherever it runs.
 
-The change runs either in the session's transaction, or as a *lone change*: a single-row change that is a transaction by
-itself, and that the row's shard leader commits in one call. The leader collects its locks and writes in a `Draft`. To
-*decline* is to give up this fast path, so that the statement runs through the operators.
+Inside a transaction, it uses `InTransaction`. Otherwise the statement is a *lone change*: an autocommit change of one
+row, which the row's shard leader runs and commits in one call. It then uses `AtLeader`, which collects its locks and
+writes in a `Draft`. A lone INSERT first runs against `NewRow`, because its leader is unknown until its key is computed.
+
+To *decline* is to give up this fast path, so that the statement runs through the operators.
 """
 
 from __future__ import annotations
@@ -110,7 +112,9 @@ class AtLeader(RowStore):
 
 
 class NewRow(RowStore):
-    """Records the locks and writes of a lone INSERT, which must compute its row to find the leader that stores it."""
+    """Only records the locks and writes of an autocommit INSERT. The leader of its key then applies them
+    (`add_row`).
+    """
 
     def __init__(self) -> None:
         super().__init__(None)

@@ -49,7 +49,9 @@ class ShortQuery:
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._executions_to_skip = 0
         self._reads_copies = False
-        """Whether the query has needed a local replica (a copy) before, and so should take a snapshot first."""
+        """Whether the query has had to read a follower replica on this node before, which requires taking a snapshot
+        first.
+        """
 
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
@@ -166,7 +168,7 @@ def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
     scans += [node.scan for node in below if isinstance(node, nodes.IndexJoin)]
     if not scans or any(isinstance(node, _READ_NO_TABLE) for node in below):
         return None
-    # The row estimate is ignored, because a wrong guess is cheap (`BACKOFF_EXECUTIONS`).
+    # The planner's row estimate is ignored. A query that turns out large wastes little, and then backs off.
     limited = any(isinstance(node, nodes.Limit) for node in below)
     if any(scan.access.searches for scan in scans) or (not limited and all(scan.access.whole for scan in scans)):
         return None

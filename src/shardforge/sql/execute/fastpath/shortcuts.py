@@ -22,7 +22,7 @@ class Shortcut(NamedTuple):
 
 
 _REWRITING: Final = Feature.RULE | Feature.ROW_SECURITY | Feature.MATERIALIZED
-"""These features are fully handled when a statement is bound. What remains of policies is `ROW_TESTS`."""
+"""The binder handles these features, so execution can ignore them. Policy checks on rows count as `ROW_TESTS`."""
 _OWN_VALUES: Final = Feature.CHECK | Feature.DOMAIN | Feature.PARTITION_BOUND | Feature.COMPUTED_INDEX
 """These features evaluate expressions over one row, and do not modify it."""
 _COLUMNS: Final = Feature.GENERATED_COLUMN | Feature.COMPOSITE_COLUMN
@@ -40,7 +40,10 @@ _WITHOUT_TRIGGERS: Final = _SIMPLE | INDEXES | _KEYS | Feature.NEW_ROW_KEY
 LOCK_BEFORE_SNAPSHOT: Final = Shortcut(
     _WITHOUT_TRIGGERS | Feature.PARTITIONS | Feature.ROW_TRIGGER | Feature.BEFORE_INSERT_TRIGGER
 )
-"""An UPDATE by key locks its row first, and needs no snapshot. A statement trigger would have to fire earlier."""
+"""An UPDATE by key locks its row first, and needs no snapshot.
+
+Statement triggers are unsupported, because they would have to fire before the lock is taken.
+"""
 
 LOCKS_AHEAD: Final = Shortcut(_WITHOUT_TRIGGERS)
 """An INSERT or DELETE requests its locks in one round trip (`dml/insert_locks.py`, `dml/delete_locks.py`)."""
@@ -57,7 +60,7 @@ DELETE_READ_ONCE: Final = Shortcut(
 )
 """A large DELETE saves the indexed columns as it locks the rows, instead of rereading the rows later.
 
-Those columns are short, and it needs no others.
+With these features, the DELETE needs only those columns, and they are short.
 """
 
 _ENCODED: Final = _OWN_VALUES | _KEYS | INDEXES | Feature.RULE | Feature.ROW_SECURITY | Feature.PUBLISHED

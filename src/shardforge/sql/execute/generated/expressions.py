@@ -121,7 +121,7 @@ class ExpressionWriter:
             names.append(self._source.variable())
             tests = given if isinstance(operand, tree.Param | tree.ColumnRef) else computed
             tests.append(f"(({names[-1]} := {self.value(operand)}) is None)")
-        # An operand that can fail is evaluated even if another operand is NULL.
+        # `|` does not short-circuit, so an operand that can raise an error is evaluated even if another one is NULL.
         is_null = " or ".join([" | ".join(computed), *given] if computed else given)
         return f"(None if {is_null} else {result(*names)})" if is_null else f"({result(*names)})"
 

@@ -2,8 +2,10 @@
 
 A remote filter lets a shard on another node omit rows that the scan would reject. It is a flat list of *terms*, one per
 expression node (`terms.py`). Subexpressions that do not depend on the scanned row are evaluated here, once per
-execution, and sent as values. The conjunction is cut off before any predicate that is not pushable, or whose evaluation
-here fails, because such an error may be raised only for an actual row.
+execution, and sent as values.
+
+The filter ends before the first predicate that is not pushable, or in which such a subexpression raises an error. The
+error is suppressed here, because the query must fail only if a row reaches that predicate.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
 
 REMOTE_FILTERS_KEPT: Final = 64
-"""The size of the cache of compiled filters. A scan requests page after page with the same filter."""
+"""The size of the cache of compiled filters. A scan sends the same filter with its request for each page."""
 
 Passes = Callable[[bytes, bytes], bool]
 
