@@ -1,8 +1,8 @@
 """Records what the names in a stored query resolved to when the query was defined. PURE.
 
 Views, policies, rules and SQL-standard routine bodies are stored as text, together with the identity of every object
-that the text references. Later DDL changes neither the text nor these bindings. `sql.bind.definitions` records and
-reads them.
+that the text references. For example, a view on `t` records the oid of `t`, so it still reads the same table after a
+rename. Later DDL changes neither the text nor these bindings. `sql.bind.definitions` records and reads them.
 """
 
 from __future__ import annotations

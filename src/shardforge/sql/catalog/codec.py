@@ -169,7 +169,10 @@ def decode_position(data: bytes) -> Position:
 
 
 def encode_dropped(marker: Dropped, version: ClusterVersion) -> bytes:
-    """Encode a `Dropped` marker. It may commit before its table does, so this makes the checks of `encode_row`."""
+    """Encode a `Dropped` marker, with the same cluster version check as `encode_row`.
+
+    The marker contains a table descriptor, and may commit before the table's own catalog row does.
+    """
     checked_version(marker.table, version)
     return _encoder.encode(marker)
 

@@ -165,10 +165,10 @@ def builtin_locale(name: str) -> str:
 
 
 def locales_for_copy(database: Database) -> tuple[str, str]:
-    """The LC_CTYPE and the provider locale that copies of a database inherit.
+    """The LC_CTYPE and the provider locale for a new database that has `database` as its template.
 
-    Up to release 0.6.0, the C locale classified letters by Unicode. A copy of such a database needs a locale that does
-    the same.
+    Up to release 0.6.0, the C locale classified letters by Unicode. If the template dates from then, the new database
+    needs a locale that still does so.
     """
     ctype, locale = database.ctype, database.locale
     requested = letters_of(ctype, database.provider, locale)

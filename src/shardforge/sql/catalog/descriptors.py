@@ -312,7 +312,7 @@ class View(msgspec.Struct, frozen=True):
     extension: str = ""
     """The extension that it belongs to."""
     former_names: tuple[str, ...] = ()
-    """Aliases by which 0.5.0 recorded names from before a rename: `t` for a relation, `t()` for its columns."""
+    """Aliases under which release 0.5.0 kept pre-rename names: `t` for a relation, `t()` for its columns."""
     bindings: StoredBindings = None
 
     def has_option(self, name: str) -> bool:
@@ -360,7 +360,7 @@ class Sequence(msgspec.Struct, frozen=True):
     owner: int = 10
     version: int = 1
     storage_id: int = 0
-    """The number of its position row. A transaction that changes the sequence starts a new row."""
+    """Identifies the row that stores its position. A transaction that alters the sequence starts a new row."""
     comment: str | None = None
     temporary_session: int = 0
     identity: bool = False
@@ -592,7 +592,7 @@ class Role(msgspec.Struct, frozen=True):
     admin_of: tuple[int, ...] = ()
     """The roles of `member_of` for which this role has the admin option."""
     checked: bool = False
-    """Whether a release that checks privileges stored the role. Before those, every login role was unrestricted."""
+    """False if stored by a release without privilege checks, in which every login role was unrestricted."""
     memberships: tuple[Membership, ...] = ()
     """The grants of those roles in `member_of` for which the INHERIT or SET option was specified."""
     needs_admin_option: bool = False

@@ -29,7 +29,7 @@ DEFAULTS: Final = {
     "S": ("", "U"),
     "T": ("U", "U"),
 }
-"""The default rights of PUBLIC and of the owner, by kind of object."""
+"""The default (PUBLIC's, owner's) privilege letters for each object type, such as "r" for a relation."""
 MAINTAIN: Final = "m"
 MAINTAIN_SINCE: Final = 17
 """The first PostgreSQL version in which ALL on a table includes MAINTAIN."""

@@ -139,9 +139,9 @@ class Index(msgspec.Struct, frozen=True):
     clustered: bool = False
     """Set by CLUSTER, and used only for dumps. Rows remain in primary key order."""
     computed_by: tuple[str, ...] | None = None
-    """The recorded ICU orders that its expressions and predicate used (`sharing.libraries`).
+    """The ICU sort orders, with library digests, that its expressions and predicate used (`sharing.libraries`).
 
-    None if there are none, or if a release up to 0.4.0 stored the index.
+    None if they used no ICU order, or if a release up to 0.4.0 stored the index.
     """
     scattered: bool = False
     """Whether the entries are distributed by their own hash even though the index includes the shard key.
@@ -174,7 +174,7 @@ class Index(msgspec.Struct, frozen=True):
 
     @property
     def is_computable(self) -> bool:
-        """Whether this node's ICU library evaluates the index's expressions as the one that wrote its entries did."""
+        """Whether this node's ICU library evaluates the index's expressions like the library that wrote its entries."""
         return not self.computed_by or all(map(is_current, self.computed_by))
 
     @property

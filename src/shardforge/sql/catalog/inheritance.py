@@ -47,6 +47,6 @@ class InheritanceMap:
         self._named = named
 
     def find(self, values: Sequence[Any]) -> int | None:
-        """The table's oid."""
+        """The oid of the row's table. `values` starts with the row's `OWNER_COLUMN`, which is NULL for a new row."""
         found: int | None = values[0]
         return self._named if found is None else found

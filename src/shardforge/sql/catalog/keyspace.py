@@ -56,7 +56,7 @@ class Limit(NamedTuple):
     value: Any
     inclusive: bool
     of_right: bool = False
-    """Whether the bound applies to a shape's right edge instead of its left. Bounds on shapes are numbers."""
+    """Whether the bound applies to a geometric value's right edge instead of its left. Such a bound is a number."""
     more: tuple[Any, ...] = ()
     """Bounds on the following columns, which have the same sort direction. None of them is NULL."""
 
@@ -81,7 +81,7 @@ def storage_number(table: Table) -> int:
 
 
 def ctid_column(table: Table) -> int | None:
-    """The column from which ctids are derived: the row number, or an integer that is the entire primary key."""
+    """The column that ctids are derived from: the hidden row number, or a primary key that is one integer column."""
     parts = table.indexes[0].columns
     last = column_of(table, parts[-1].column_id)
     return last.id if last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23)) else None
@@ -112,7 +112,7 @@ def shard_key_types(table: Table, shard_key: Sequence[int]) -> list[int]:
 
 
 def has_older_row_keys(table: Table) -> bool:
-    """Whether a later revision encodes the primary key or the shard key differently."""
+    """Whether a later release's key encoding differs for the primary key or the shard key (see `indexes`)."""
     return has_older_entries(table, table.indexes[0])
 
 
@@ -136,7 +136,7 @@ def equal_places(index: Index) -> list[int]:
 
 
 def guard_of(index: Index) -> Index:
-    """A pseudo-index of the guard keys that writers lock to check a deferrable key or exclusion (`deferrable_keys`)."""
+    """A pseudo-index whose keys writers lock to check a deferrable key or an exclusion (`deferrable_keys`)."""
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))
@@ -144,7 +144,7 @@ def guard_of(index: Index) -> Index:
 
 
 def is_misplaced(table: Table, index: Index) -> bool:
-    """Whether equal index values can be stored apart, because the collation equates distinct shard keys."""
+    """Whether equal index values may have different key prefixes, as the collation equates distinct shard keys."""
     shard_key = set(table.sharding.shard_key)
     if index.scattered or not shard_key <= {part.column_id for part in index.columns}:
         return False
@@ -165,7 +165,7 @@ def _with_key_at(place: int, key: Callable[[Any], bytes], keyed: Callable[[Value
 
 
 class _Fixed(NamedTuple):
-    """The columns after the key prefix that are constant within a span."""
+    """The key columns that equality conditions fix to one value within a span, and their encoder."""
 
     pick: Callable[[Values], Values]
     encode: keys.KeyEncoder
@@ -187,7 +187,7 @@ class IndexSpace:
         """The columns of an entry that ends with the primary key."""
         parts = (*(_TERM_PARTS if index.inverted else index.columns), *table.indexes[0].columns)
         self._keyed: Callable[[Values], Values] | None = None
-        """Replaces strings by their sort keys in a prefix of those columns. Set if any column has an order."""
+        """Replaces the strings among leading values of `_all` by sort keys. None if no column needs converting."""
         if any(part.order for part in parts):
             self._keyed = keys_in(
                 [part.recorded_order for part in parts], [encoded_type(table, part) for part in parts]
@@ -308,7 +308,7 @@ class IndexSpace:
         return self._spans(equal, low, high, shard, not_null=not_null)
 
     def spans_in(self, equal: Values, stretches: Sequence[Stretch], shard: Values | None) -> list[Bounds]:
-        """The spans of entries whose leading columns equal `equal` and whose next column is within `stretches`."""
+        """The spans of entries whose leading columns equal `equal` and whose next is in `stretches` (see `regions`)."""
         if self._keyed is not None:
             equal = self._keyed(equal)
         head = self._suffix(equal, None, None, not_null=False)[0] + _VALUES_START
@@ -348,7 +348,7 @@ class IndexSpace:
         ]
 
     def _limits(self, equal: Values, low: Limit | None, high: Limit | None) -> list[tuple[Limit | None, Limit | None]]:
-        """The (low, high) pairs to scan. A shape column needs one pair per width class."""
+        """The (low, high) pairs to scan. A geometric column is keyed by width class, so it needs a pair per class."""
         following = next((place for place in self._places(equal, limited=False) if place >= len(equal)), None)
         if following is None or (low is None and high is None) or not keys.is_shape(self.columns[following][0]):
             return [(low, high)]

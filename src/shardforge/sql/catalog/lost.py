@@ -1,6 +1,6 @@
-"""Builds a readable catalog when some descriptors (stored object definitions) are lost to corruption. PURE.
+"""Builds a readable catalog when stored object definitions (descriptors) are lost to corruption. PURE.
 
-This is needed on a single node when the catalog's files and their copy are corrupt at the same location
+This is needed on a single node when the catalog's files and their redundant copy are corrupt at the same location
 (`shard.repair.salvage`). `readable` drops the relations that use a lost type, adds placeholders for lost databases and
 schemas, and lists the lost objects. The names of lost objects are recovered from the separate rows that keep names
 unique.
@@ -64,7 +64,10 @@ def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) ->
 
 
 def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described], list[tuple[int, str]]]:
-    """Remove the relations that have a column of a lost type. Returns the other descriptors, and those relations."""
+    """Remove the relations with a column of a lost type.
+
+    Returns the remaining descriptors, and the (database id, name) of each removed relation.
+    """
     types = {described.id for _, _, described in found if isinstance(described, UserType)}
     types |= {domain.id for domain in INFORMATION_DOMAINS}
     kept: list[Described] = []

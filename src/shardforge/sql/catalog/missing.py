@@ -1,4 +1,8 @@
-"""Supplies the values of added columns for rows that were written before the columns existed."""
+"""Supplies the values of added columns for rows that were written before the columns existed.
+
+ADD COLUMN ... DEFAULT need not rewrite the table. The column's definition stores the default as text instead, and
+readers substitute it for the column that older rows lack, as with PostgreSQL's `attmissingval`.
+"""
 
 from __future__ import annotations
 

@@ -153,7 +153,7 @@ NamedObject = SearchConfiguration | SearchDictionary | Collation | ExtendedStati
 
 
 def method_of(found: object) -> str:
-    """The access method within which an object's name is unique. Most kinds have none."""
+    """The access method of an operator class or family, whose name is unique per method. "" for other objects."""
     return found.method if isinstance(found, OfMethod) else ""
 
 

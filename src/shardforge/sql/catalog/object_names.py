@@ -124,7 +124,8 @@ def find_object[Kind: NamedObject](
         path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         places = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
     found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name, method))]
-    return min(found, key=lambda one: one.id in NEWER, default=None)  # user collations shadow newer ones
+    # A user's collation wins over a built-in one added after PostgreSQL 15.
+    return min(found, key=lambda one: one.id in NEWER, default=None)
 
 
 def object_named[Kind: NamedObject](
@@ -171,7 +172,7 @@ def own_class(
 
 
 def refuse_own_class(catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]) -> None:
-    """Raises: 0A000 for a user-defined class. Stored keys are compared bytewise, so no function can order them."""
+    """Raises: 0A000 for a user-defined operator class. Keys are compared bytewise, so it cannot define their order."""
     if (found := own_class(catalog, method, names, search_path)) is not None:
         hint = "User-defined operator classes can be used only in PARTITION BY HASH."
         raise unsupported(f'this use of operator class "{found.name}"', hint=hint)

@@ -48,7 +48,8 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     order: str = ""
     """The versioned sort order of strings in range bounds, or "" for byte order.
 
-    List and hash partitioning record only a nondeterministic order, because the others do not affect equality.
+    List and hash partitioning record an order only if it is nondeterministic, because a deterministic order does not
+    affect equality.
     """
     digest: str = ""
     """The digest of the ICU library that produced the keys of the bounds. Releases up to 0.4.0 stored none."""
@@ -60,7 +61,7 @@ class PartitionColumn(msgspec.Struct, frozen=True):
 
     @property
     def has_older_keys(self) -> bool:
-        """Whether a later revision encodes this column's values in bounds differently."""
+        """Whether a later release's key encoding differs for this column's values in bounds (see `indexes`)."""
         return may_hold_citext(self.type_oid) and self.key_revision < KEYS_CHANGED
 
     @property
@@ -198,7 +199,11 @@ class PartitionMap:
         return self.default
 
     def holders(self, tests: Sequence[Test], values: Sequence[Any]) -> Iterable[int]:
-        """The partitions that may have rows that pass all tests (see `may_hold`). The cost grows with the result."""
+        """The partitions that may have rows that pass all tests. The arguments are those of `may_hold`.
+
+        It searches the bounds instead of testing each partition, so the cost grows with the number of partitions
+        returned.
+        """
         equal: dict[int, list[Any]] = {}
         first, behind = 0, len(self._ranges)
         for test, value in zip(tests, values, strict=True):
@@ -220,7 +225,10 @@ class PartitionMap:
         return found if self.default is None else found | {self.default}
 
     def _span(self, strategy: int, key: bytes) -> tuple[int, int]:
-        """The slice of ranges that may hold a row whose first key column satisfies `strategy` against `key`."""
+        """The (start, end) positions in `_ranges` of those that may hold a row that matches on the first key column.
+
+        A row matches if that column compares with `key` as the btree `strategy` requires, such as less than or equal.
+        """
         above = key + ABOVE_ALL
         first = 0 if strategy < EQUAL else bisect_right(self._uppers, above if strategy == GREATER else key)
         if strategy > EQUAL:
@@ -244,7 +252,7 @@ class PartitionMap:
         return self._holder([equal[place] for place in range(len(self._types))]) == name
 
     def _reaches(self, name: int, strategy: int, key: bytes) -> bool:
-        """Whether the partition may hold a row whose first key column satisfies `strategy` against `key`."""
+        """Whether the partition may hold a row whose first key column compares with `key` as `strategy` requires."""
         bound = self._bounds[name]
         if self._strategy == LIST:
             return any(_compares(listed, strategy, key) for listed in bound.keys)

@@ -1,7 +1,7 @@
 """Looks up parts by oid. A part is an object stored inside another's descriptor, such as a constraint or trigger.
 
-Each catalog snapshot has one `Parts` index. It is derived from another snapshot's index by reindexing only the
-descriptors that differ.
+Without this index, finding a constraint by its oid would mean searching every table's definition. Each catalog snapshot
+has one `Parts` index. It is derived from another snapshot's index by reindexing only the descriptors that differ.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _Object = Table | View | Sequence | Domain
 
 
 def column_oid(relation_oid: int, column_id: int) -> int:
-    """A stable oid for a column's row in pg_attrdef, and for its NOT NULL in pg_constraint. Neither stores one."""
+    """Derive a stable oid for a column's default (pg_attrdef) or NOT NULL (pg_constraint). No such oid is stored."""
     return 0x4000_0000 | (relation_oid * 1601 + column_id) % 0x3FFF_FFFF
 
 

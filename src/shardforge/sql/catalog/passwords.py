@@ -113,12 +113,19 @@ def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
 
 
 def unknown_verifier(user: str, key: bytes) -> Verifier:
-    """A mock verifier for a user name that has no password. Its salt is stable, like that of a real verifier."""
+    """A mock verifier for an unknown user or a role without a password, so that login does not reveal which exist.
+
+    Its salt is derived from the name and the cluster's secret `key`, so it is the same on every attempt, like a real
+    salt.
+    """
     return Verifier(ITERATIONS, hmac.digest(key, user.encode(), "sha256")[:SALT_BYTES], b"", b"")
 
 
 async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
-    """The key for `unknown_verifier`. It is created on first use, unless this node is read-only."""
+    """Return the cluster's secret key for `unknown_verifier`, creating it on first use.
+
+    If no key is stored and `writes` is false (the node is read-only), returns a random key without storing it.
+    """
     known = await coordinator.read_latest(codec.LOGIN_KEY)
     if known is not None or not writes:
         return known or secrets.token_bytes(KEY_BYTES)

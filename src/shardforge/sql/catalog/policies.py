@@ -33,7 +33,10 @@ def limited_by(catalog: CatalogSnapshot, table: Table, role: Role | None) -> Acc
 
 
 def policies_for(table: Table, access: Access, command: str) -> Policies:
-    """The policies for a `Policy.command` letter. Restrictive ones are sorted, as errors name the first to fail."""
+    """The table's policies that apply to the role for `command`, a `Policy.command` letter.
+
+    Restrictive policies are sorted by name, because the error message names the first policy that fails.
+    """
     found = [policy for policy in table.policies if _is_for(policy, access, command)]
     permissive = tuple(policy for policy in found if policy.permissive)
     return Policies(permissive, tuple(sorted((p for p in found if not p.permissive), key=lambda policy: policy.name)))

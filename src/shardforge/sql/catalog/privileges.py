@@ -242,12 +242,12 @@ class Access:
     path: tuple[str, ...] = ()
     """The search_path, used to qualify object names in messages."""
     present: Access | None = None
-    """The role's current privileges, set if `catalog` is the older snapshot of a follower read.
+    """The role's current privileges. Set only for a read at a past timestamp, which uses an older `catalog`.
 
     A check must then pass with both the old and the current privileges.
     """
     _met: dict[int, tuple[Need, ...]] = field(default_factory=dict)
-    """The needs that have already been checked, by id()."""
+    """The tuples of needs that have passed `check`, by id(). Holding a tuple keeps its id from being reused."""
 
     def check(self, needs: tuple[Need, ...]) -> None:
         """Raises: 42501 for the first right that is missing."""
@@ -271,7 +271,7 @@ class Access:
             return
         found = self._object(need)
         if found is None:
-            return  # it was dropped, which the statement itself reports
+            return  # the object was dropped; the statement reports that error itself
         if need.right in rights_of(found, self.roles):
             return
         if isinstance(found, (Table, View)) and self._has_columns(found, need):

@@ -1,11 +1,11 @@
 """Removes the stored rows of tables and indexes that no longer exist.
 
-DROP, TRUNCATE and rewrites commit a marker, a row of the meta shard that describes the obsolete data. The controller
-(the process that runs cluster-wide jobs) then purges that data:
+DROP, TRUNCATE and table rewrites do not delete rows themselves. They commit a marker, a row of the meta shard that
+describes the obsolete data. The controller (the process that runs cluster-wide jobs) then purges that data:
 
-1. Read the markers. Skip those of running DDL, in any process: DDL also writes a marker before it fills new storage, in
-   case it fails.
-2. Skip data that was dropped after a timestamp at which a backup is still reading.
+1. Read the markers. DDL also writes a marker before it fills new storage, so that the storage is removed if the DDL
+   fails. Skip such a marker while its DDL is still running in any process.
+2. Skip data that a running backup needs, because it reads at a timestamp from before the drop.
 3. Clear each span that belongs to the table alone, with one command per shard. Keys that are interleaved with other
    tables are deleted in batches.
 4. Remove the marker. This comes last, so after a crash the work is simply repeated.
@@ -64,7 +64,7 @@ def spaces_of(dropped: codec.Dropped) -> Iterator[IndexSpace]:
 
 
 class Purger:
-    """Runs the purge in the controller process, and requests it from the controller in the others."""
+    """Runs the purge if this process is the controller. Otherwise it asks the controller to run it."""
 
     def __init__(self, catalog: CatalogStore, store: Store) -> None:
         self._catalog = catalog
@@ -106,9 +106,10 @@ class Purger:
             self._wanted.set()
 
     async def purge(self, pause_seconds: float = 0.0) -> int:
-        """Remove the data that markers reference. Returns the number of keys deleted from among other tables' keys.
+        """Remove the data that the markers describe.
 
-        It first pauses for `pause_seconds`, so that stale reads on other nodes advance past the markers.
+        It first pauses for `pause_seconds`, so that stale reads on other nodes advance past the markers. Returns the
+        number of keys that had to be deleted individually, because they are interleaved with other tables' keys.
         """
         coordinator, peers = self._catalog.coordinator, self._catalog.peers
         markers, horizon = await _markers(coordinator)
@@ -135,7 +136,10 @@ class Purger:
 
 
 async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], horizon: Timestamp, limit: int) -> int:
-    """Empty the spaces of some markers, and remove the finished markers. Returns the number of shared keys deleted."""
+    """Empty the key spaces in `due`, and remove the markers whose data is gone.
+
+    Returns the number of interleaved keys that were deleted individually. It stops once that number reaches `limit`.
+    """
     own = [tuple(span for one in spaces if one.place() is None for span in one.whole()) for spaces in due.values()]
     await coordinator.clear(list(dict.fromkeys(own)), horizon)
     removed, done = 0, []

@@ -1,6 +1,7 @@
-"""A reverse index from a key to the objects that reference it.
+"""A reverse index that answers "which objects reference this one?", for DDL that must find dependents.
 
-Each snapshot derives the index incrementally from another snapshot's, so DDL does not read unrelated objects.
+The caller supplies a function that lists what an object references, such as the oids of the tables that a view reads.
+Each catalog snapshot derives the index incrementally from another snapshot's, so DDL does not read unrelated objects.
 """
 
 from __future__ import annotations

@@ -53,10 +53,10 @@ class Activity(NamedTuple):
 
 
 class Details(NamedTuple):
-    """Session information that is requested separately from its `Activity`."""
+    """Extra information about a session, which is fetched separately from its `Activity`."""
 
     holder: int | None = None
-    """The number of its transaction, if that prevents the removal of old row versions."""
+    """The number of the session's transaction, if the transaction prevents the removal of old row versions."""
     key_bits: int | None = None
     """The key length of its TLS connection."""
 
@@ -313,7 +313,7 @@ _ARRAY_TYPES: Final = {
     4066: 10093,
     6101: 10112,
 }
-"""Maps the row types that have fixed oids in PostgreSQL to their array types. Any other is its row type minus one."""
+"""Array type oids, by row type, where PostgreSQL fixes them. Otherwise the array's oid is the row type's minus one."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -346,7 +346,7 @@ SEQUENCE_COLUMNS: Final = (("last_value", 20), ("log_cnt", 20), ("is_called", 16
 
 
 def is_of_other_session(context: VirtualContext, sequence: SequenceDescriptor) -> bool:
-    """Whether a sequence is a temporary one of another session. Only that session's process has its position."""
+    """Whether this is another session's temporary sequence, whose position only that session's process has."""
     return bool(sequence.temporary_session) and context.snapshot.qualified_name(sequence)[0] not in context.search_path
 
 

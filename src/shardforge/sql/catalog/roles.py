@@ -62,7 +62,11 @@ PREDEFINED: Final[Mapping[int, Role]] = {
 
 
 def is_listed(catalog: CatalogSnapshot, oid: int) -> bool:
-    """Whether the system catalogs list a role. A dump must not reference a role that its version lacks."""
+    """Whether the system catalogs list a role.
+
+    A predefined role is hidden if it is newer than the PostgreSQL version that the database reports, because a dump
+    must not reference a role that this version lacks.
+    """
     return oid not in NEWER_ROLES or NEWER_ROLES[oid][1] <= catalog.database.postgresql_version
 
 

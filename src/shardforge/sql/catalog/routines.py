@@ -93,8 +93,8 @@ def operator_row(known: Known, operator: Operator) -> pgdata.OperatorRow:
 class RoutineIndex:
     """An index of routines by oid and by name.
 
-    A built-in function is stored only to hold the user-defined operators and casts that call it. It does not count as
-    one of the database's routines.
+    A user-defined operator or cast is stored in the descriptor of the function that it calls. If that function is built
+    in, it gets a stored descriptor for this purpose alone, and does not count as one of the database's routines.
     """
 
     __slots__ = ("_by_id", "_by_name", "_called", "_in_schema", "casts")

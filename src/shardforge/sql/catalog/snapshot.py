@@ -68,7 +68,7 @@ MAPS: Final = (
     "_schemas",
 )
 SETS: Final = ("database", "extensions", "objects", "routines", "user_types")
-"""`MAPS` and `SETS` name the attributes that hold definitions. A change edits a copy of a map, and replaces a set."""
+"""The attributes that hold definitions. A change edits a copy of one in `MAPS`, and replaces one in `SETS`."""
 
 PG_CATALOG: Final = 11
 PG_TOAST: Final = 99
@@ -148,7 +148,7 @@ class CatalogSnapshot:
             self._add_schema(schema)
         for relation in relations.values():
             self._put_relation(relation.id, relation)
-        # Build the parts now. Later snapshots update them incrementally, so no statement pays for a full build.
+        # Index constraints and triggers now. Later snapshots update the index, so no statement pays for a full build.
         self._parts: Parts | None = Parts(self._relations, self.user_types.by_id, None)
         self.derived[Parts] = self._parts
 
@@ -159,7 +159,7 @@ class CatalogSnapshot:
         changes = tuple(changes)
         copy = self._copy()
         copy._apply(changes)
-        # An extension is stored again for each new member, so keep only its last change.
+        # Adding a member stores the whole extension again, so keep only each extension's last change.
         again = {one.id for one in changes if one.kind == "extension"}
         copy.changes = (tuple(one for one in self.changes if one.id not in again) if again else self.changes) + changes
         return copy
@@ -390,7 +390,7 @@ class CatalogSnapshot:
 
     @property
     def parts(self) -> Parts:
-        """The objects that live in the descriptors of relations and domains."""
+        """An index by oid of the objects stored inside relations and domains, such as constraints and triggers."""
         if self._parts is None:
             self._parts = Parts(self.relations_by_id, self.user_types.by_id, self.derived[Parts])
             self.derived[Parts] = self._parts

@@ -1,8 +1,10 @@
-"""Provides the catalog for a node that serves stale reads from its own replicas.
+"""Provides the catalog for a node that serves stale reads (reads at a recent past timestamp) from its own replicas.
 
-Such a node reads at a closed timestamp, at or below which no more writes can commit. Whenever that timestamp moves, the
-store calls `StaleCatalog.advance`, which replays the catalog log up to it without yielding. A statement that binds to
-the current snapshot and allocates its timestamp without yielding therefore reads with the schema of that timestamp.
+Such a read must use the table definitions of its timestamp, not the newest ones. The node reads at a closed timestamp,
+at or below which no more writes can commit. Whenever that timestamp moves, the store calls `StaleCatalog.advance`,
+which replays the log of committed DDL (`sharing.journal`) up to it without yielding. A statement that takes the current
+catalog snapshot and its read timestamp without yielding in between therefore gets a matching pair.
+
 Snapshots are immutable, so a transaction that stays at an older timestamp keeps the matching snapshot.
 """
 
@@ -75,9 +77,10 @@ class StaleCatalog(CatalogStore):
         super().__init__(store.coordinator, virtual)
         self._store = store
         self._unlogged: list[list[bytes]] = []
-        """The stored rows of roles and databases.
+        """The stored rows of databases and roles, as last read.
 
-        Until the log has an entry, changes are detected by comparing them.
+        Bootstrap writes them without a log entry. While the log is empty, a change is therefore detected by comparing
+        these rows.
         """
         self.advance(store.timestamp)
         store.moved = self.advance
@@ -88,7 +91,7 @@ class StaleCatalog(CatalogStore):
 
     def _advance(self, timestamp: Timestamp) -> None:
         position = journal.position_in(_row(self._store, journal.POSITION_KEY, timestamp))
-        # `bootstrap` writes the initial objects, and those that an early release lacks, without a log entry.
+        # `bootstrap` writes no log entry when it creates the initial objects or adds those missing in old data.
         kinds = () if position and self.position else ("database", "role")
         unlogged = [_under(self._store, codec.kind_prefix(kind), timestamp) for kind in kinds]
         revisions = self._entries(position, timestamp) if not kinds or unlogged == self._unlogged else None
@@ -100,7 +103,11 @@ class StaleCatalog(CatalogStore):
         self.position, self._unlogged = position, unlogged
 
     def _entries(self, last: int, timestamp: Timestamp) -> list[Revision] | None:
-        """The log entries not yet installed. None if some are missing from the log, or if a repair rewound it."""
+        """The log entries up to position `last` that are not yet installed.
+
+        Returns None if some are missing from the log, or if a repair rewound the log. The caller then reloads the whole
+        catalog.
+        """
         found: list[Revision] = []
         for position in range(self.position + 1, last + 1):
             revision = journal.entry_in(_row(self._store, journal.slot_key(position), timestamp), position)

@@ -88,7 +88,7 @@ class CatalogStore:
         self.sequences = SequenceStore(coordinator, self.locks)
         self.row_numbers = RowNumbers(coordinator)
         self.building: dict[bytes, Transaction] = {}
-        """Maps the purge marker of each storage that running DDL is filling to the DDL's transaction.
+        """The purge markers (see `purge`) of the storage that running DDL is filling, each with the DDL's transaction.
 
         That storage must not be purged until the transaction ends.
         """
@@ -104,7 +104,10 @@ class CatalogStore:
         """A timestamp since which the catalog has not changed."""
         self.past = PastCatalogs(self)
         self.unseen: dict[int, Timestamp] = {}
-        """Maps each index and storage that uncommitted DDL has filled to a timestamp from which its data is visible."""
+        """The timestamp from which the data of each new index or table storage is visible, by oid.
+
+        DDL commits that data before its own transaction commits. `filled_for` removes the entries.
+        """
         self.lost: Mapping[int, Iterable[str]] = {}
         """Descriptions of the definitions lost to file corruption, by database id. Cluster-wide ones are under 0."""
         self.position = 0
@@ -268,7 +271,11 @@ class CatalogStore:
         return None if found is None else found.database
 
     def open_database(self) -> str:
-        """A database for a session that can run in any of them. The initial databases may have been dropped."""
+        """The name of some existing database, preferably one that is not a template and allows connections.
+
+        It serves sessions that can run in any database. No fixed name would do, because the initial databases can be
+        dropped.
+        """
         return min(self.databases(), key=lambda one: (one.template, one.closed, one.id)).name
 
     def of_roles(self) -> CatalogSnapshot:
@@ -290,7 +297,7 @@ class CatalogStore:
         return frozenset(group.name for group in map(snapshot.role_by_id, groups) if group is not None)
 
     def is_protected(self, name: str) -> bool:
-        """Whether the role or the bootstrap superuser has a password. If so, the role is not trusted by default."""
+        """Whether the role or the bootstrap superuser has a password, so that by default the role must authenticate."""
         snapshot = next(iter(self._current.values()), None)
         roles = () if snapshot is None else (snapshot.role_named(name), snapshot.role_by_id(SUPERUSER))
         return any(role is not None and role.verifier is not None for role in roles)
@@ -328,9 +335,10 @@ class CatalogStore:
         return self.locks.is_used(CATALOG)
 
     def is_in_force(self) -> bool:
-        """Whether the installed definitions are valid for the newest rows.
+        """Whether the installed definitions are known to be current, and so valid for reading the newest rows.
 
-        They may not be while DDL is pending (rule R9), or if this process may have been declared dead (rule R8).
+        Returns False while DDL may have committed without being installed here (rule R9), or if the cluster may have
+        declared this process dead (rule R8).
         """
         return not self.has_pending_ddl() and self.coordinator.holds_lease()
 
@@ -357,9 +365,10 @@ class CatalogStore:
             self.install(found[0], found[1])
 
     def install(self, revision: Revision, timestamp: Timestamp, overlay: CatalogSnapshot | None = None) -> None:
-        """Make the next log entry visible to all sessions of this process. `overlay` already has its changes.
+        """Make the next log entry visible to all sessions of this process.
 
-        This runs without yielding, because code that sees the new position relies on its definitions.
+        `overlay`, if given, is a session's snapshot that already contains the entry's changes, which saves applying
+        them again. This runs without yielding, because code that sees the new position relies on its definitions.
         """
         if revision.position > self.position:
             unbroken(self._install, revision, timestamp, overlay)
@@ -389,7 +398,7 @@ class CatalogStore:
     def _use_statistics(self, renewals: Renewals) -> None:
         by_database: dict[int, dict[int, TableStatistics]] = {}
         for place, found in renewals.items():
-            if found is None:  # the snapshots discarded them together with their table
+            if found is None:  # the snapshots already discarded these statistics when their table was dropped
                 self.statistics.pop(place, None)
             else:
                 self.statistics[place] = by_database.setdefault(place[0], {})[place[1]] = found
@@ -399,13 +408,16 @@ class CatalogStore:
         self._index_names()
 
     def _dated(self, revision: Revision, timestamp: Timestamp) -> list[Change]:
-        """Build the changes that stamp an entry's tables with its commit timestamp."""
+        """Record an entry's commit timestamp for the tables that it changes.
+
+        Returns additional changes for the tables whose `readable_from` must be updated (`sharing.readability`).
+        """
         found, unseen = [], set(revision.unseen)
         dropped = {(one.kind, one.database_id, one.id) for one in revision.changes if one.descriptor is None}
         for change in {change.id: change for change in revision.changes if change.kind == "relation"}.values():
             if isinstance(table := change.descriptor, Table):
-                # A standby may drop a table and create another with the same oid, whose rows no older snapshot can
-                # read.
+                # A standby cluster may drop a table and create another with the same oid. Treat that table as new,
+                # because no older snapshot can read its rows.
                 is_new = (change.kind, change.database_id, change.id) in dropped
                 known = None if is_new else _table_in(self._current, change)
                 self._note_redefined(known, table, timestamp)

@@ -25,7 +25,7 @@ async def stored_rows(coordinator: Coordinator, *prefixes: bytes) -> list[list[t
 
 
 def names_of(database_id: int, descriptor: Descriptor) -> list[bytes]:
-    """The keys of the name rows that an object owns."""
+    """The keys of the rows that reserve an object's names, which keep them unique. A table includes its indexes."""
     if isinstance(descriptor, Table):
         names = [descriptor.name, *(index.name for index in descriptor.indexes if index.name)]
         return [codec.name_key("relation", database_id, descriptor.schema_id, name) for name in names]

@@ -8,9 +8,10 @@ Requests are queued in FIFO order, but an owner that holds ACCESS EXCLUSIVE gets
 detects deadlocks. A waiter in a cycle jumps the queue if it conflicts with no holder. Otherwise the youngest
 transaction fails with 40P01.
 
-The three weak modes do not conflict with one another, so they are acquired in this process only. The other modes are
-strong, and every process must grant them (`sharing.strong_locks`). A strong request carries a *ticket*, which gives it
-the same queue position in every process. To *outlast* is to wait for a table's current holders without locking it.
+The three weak modes (up to ROW EXCLUSIVE) do not conflict with one another, so ordinary statements acquire them in
+their own process only. The other modes are strong, and every server process of the cluster must grant them
+(`sharing.strong_locks`). A strong request carries a *ticket*, a sort key that puts strong requests in the same order in
+every process. To *outlast* is to wait for a table's current holders without locking it.
 
 Source: PostgreSQL 15, table 13.2; src/backend/storage/lmgr/lock.c.
 """
@@ -77,7 +78,7 @@ ANSWER_MS: Final = 100
 """The minimum time that other processes get to grant a lock that is free here, even if lock_timeout is shorter."""
 
 OPTIONAL_BEGAN_US: Final = 1 << 62
-"""The start time of an optional request. It is later than any transaction's, so the request loses every deadlock."""
+"""The start time given to an `optional` request (see `acquire`). It looks youngest, so it loses every deadlock."""
 
 type Ticket = tuple[int, int]
 """A request's position in the queues of all processes: (rank, timestamp). A negative rank jumps the queue."""
@@ -110,7 +111,7 @@ class LockOwner:
         """The task that notifies the other processes of the locks that it has released."""
 
     def may_write(self, table: int) -> bool:
-        """Whether it holds a lock on the table that blocks all DDL that changes how rows are written."""
+        """Whether it holds ROW EXCLUSIVE or higher on the table, which blocks DDL that changes how rows are written."""
         return self.held.get(table, 0) & _OF_WRITERS != 0
 
 
@@ -147,7 +148,7 @@ class Waiter:
         self.on_advance: Callable[[], None] = _nothing
         """Called when it receives an earlier ticket to resolve a deadlock."""
         self.turn: asyncio.Future[None] | None = None
-        """The future of `TableLocks.until_free`."""
+        """The future that `TableLocks.until_free` waits on. It completes when the request becomes grantable."""
         self.wait: Wait | None = None
 
     def request(self) -> Request[LockOwner]:
@@ -181,7 +182,7 @@ class ClusterLocks(Protocol):
         ...
 
     def released(self, owner: LockOwner) -> None:
-        """Notify the other processes of the locks that a `shared` owner still holds."""
+        """Send the other processes the locks that the owner still holds, so that they release the rest."""
         ...
 
 
@@ -206,10 +207,7 @@ class TableLocks:
         self.exclusive = 0
         """The number of tables locked in ACCESS EXCLUSIVE mode, which blocks even readers."""
         self.waits = LockWaits()
-        """The deadlock detector.
-
-        The catalog sets it to the node's instance, so that it sees both table and row waits.
-        """
+        """The deadlock detector. `CatalogStore` replaces it by the node's, which sees both table and row waits."""
         self.everywhere: ClusterLocks | None = None
         """Acquires strong locks in all processes. None in a catalog for stale reads."""
 
@@ -364,7 +362,9 @@ class TableLocks:
         self.waits.begin(wait)
 
     def _place(self, waiter: Waiter, before: Request[LockOwner] | None) -> None:
-        """Queue a waiter as near to the position `before` as the order of tickets allows."""
+        """Queue a waiter ahead of the request `before` (None means last), or as near to it as the ticket
+        order allows.
+        """
         state, ticket = waiter.request().queue, waiter.ticket
         if waiter.outlasts:
             self._outlasting.setdefault(waiter.table, []).append(waiter)
@@ -503,7 +503,7 @@ class TableLocks:
         if waiter.ticket is None:
             self._remove(waiter)
             self._admit(waiter)
-            waiter.owner.waiting_for = None  # it resumes later, but is no longer blocked
+            waiter.owner.waiting_for = None  # its coroutine resumes later, but the owner is no longer blocked
         elif waiter.turn is not None and not waiter.turn.done():
             waiter.turn.set_result(None)
 

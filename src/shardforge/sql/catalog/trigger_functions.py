@@ -1,4 +1,7 @@
-"""Implements the trigger functions of PostgreSQL and of extensions, by generating PL/pgSQL for each trigger.
+"""Implements the built-in trigger functions, such as tsvector_update_trigger and moddatetime.
+
+PostgreSQL implements them in C. Here each trigger gets a generated PL/pgSQL body with its arguments inlined. For
+example, `moddatetime(changed)` becomes `new.changed := now(); return new;`.
 
 Source: PostgreSQL 15, src/backend/utils/adt/tsvector_op.c (tsvector_update_trigger) and trigfuncs.c.
 """

@@ -158,7 +158,7 @@ def type_below(oid: int) -> set[int]:
 
 @contextmanager
 def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
-    """Replace stored type spellings by type names in errors raised within the block."""
+    """Rewrite errors raised within the block, so that types written by oid appear under their names."""
     try:
         yield
     except QueryError as error:
@@ -167,12 +167,16 @@ def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterat
 
 
 def has_stored_types(error: DatabaseError) -> bool:
-    """Whether an error needs `name_types`. Only classes 42 and 0A do: other errors may quote a user's values."""
+    """Whether an error names a type by oid, and so needs `name_types`.
+
+    Only SQLSTATE classes 42 and 0A qualify, because other errors may quote a user's values, which must not be
+    rewritten.
+    """
     return error.sqlstate.startswith(("42", "0A")) and TYPE_BY_OID.search(error.message + error.detail) is not None
 
 
 def name_types(error: DatabaseError, catalog: CatalogSnapshot, search_path: Sequence[str]) -> None:
-    """Replace the stored type spellings in an error by type names."""
+    """Replace the types that an error's text writes by oid, such as `pg_catalog.enum_17`, with their names."""
     error.message = visible_types(error.message, catalog, search_path)
     error.detail = visible_types(error.detail, catalog, search_path)
     error.hint = visible_types(error.hint, catalog, search_path)

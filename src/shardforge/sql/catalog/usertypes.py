@@ -22,7 +22,7 @@ def named_types(found: UserType) -> list[tuple[str, int]]:
 
 
 def base_of(oid: int) -> int:
-    """The oid of the descriptor that an oid belongs to."""
+    """Map the oid of a type, or of its array or multirange type, to the oid of the descriptor that defines it."""
     return oid & (~3 if oid in RANGE_OIDS else ~1)
 
 
@@ -120,7 +120,7 @@ class UserTypes:
         return made
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:
-        """Whether values may use the label. Every reader must be able to decode it, so it must be committed first.
+        """Whether values may use an enum label. A new label must commit first, so that every reader can decode it.
 
         All labels of an uncommitted type are safe, because the columns of that type are uncommitted too.
         """

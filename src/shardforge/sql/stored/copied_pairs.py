@@ -1,6 +1,7 @@
 """Rewrites the key-value pairs of restored or copied tables with their new oids. PURE.
 
-`Keys` does the conversion, using the `OidMap` `numbers`, which maps old oids to new ones.
+A restore or a database copy gives every object a new oid, and stored keys contain those numbers. `Keys` converts the
+pairs as they are copied, using an `OidMap` (`numbers`) from old oids to new ones.
 
 A key identifies its table and index by eight bytes, called the *place*. The place follows the leading letter in a
 range-sharded table, the bucket in a hash-sharded table, and the shard key in a colocated table. A secondary index entry
@@ -198,9 +199,9 @@ class Keys:
 
 
 def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
-    """The offsets at which a shard key of these types may end.
+    """The offsets at which a shard key of these types, starting at `at`, may end.
 
-    Only numerics, which have two encodings, give several.
+    There is more than one only if it has a numeric, because numerics have two encodings.
     """
     if not oids:
         return (at,)

@@ -50,7 +50,8 @@ class NewExpression:
     def __init__(self, node: Node, place: ExpressionContext, *, is_spelled: bool = False) -> None:
         """An untyped literal or ROW takes the type of `place`.
 
-        `is_spelled` means that `node` is from the legacy format.
+        `is_spelled` means that `node` was parsed from the legacy format of release 0.6.0, which embeds oids in the
+        text.
         """
         self._place = place
         self.definition = NewDefinition()
@@ -130,7 +131,7 @@ def is_untyped(node: Node) -> bool:
 
 
 def _mapped(node: Any, change: Callable[[Node], Node | None]) -> Any:
-    """Copy a parse tree without its marks, replacing each node for which `change` returns a new one."""
+    """Copy a parse tree without its `MARK` entries, replacing each node for which `change` returns a new one."""
     if isinstance(node, list):
         return [_mapped(item, change) for item in node]
     if not isinstance(node, dict):

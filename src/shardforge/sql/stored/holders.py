@@ -1,4 +1,8 @@
-"""Finds rules and policies by their own oids, without reading the other relations."""
+"""Looks up rules and policies by oid, for functions such as pg_get_ruledef.
+
+Rules and policies are stored inside the definition of their table or view (their holder). A reverse index of the
+catalog snapshot finds the holder without scanning all relations.
+"""
 
 from __future__ import annotations
 

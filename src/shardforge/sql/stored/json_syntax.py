@@ -75,7 +75,7 @@ class JsonSyntax:
         return [f"{self.value(one.arg)} AS {quote_identifier(one.name)}" for one in variables]
 
     def returning(self, node: sqljson.JsonOutput | sqljson.JsonResult) -> str:
-        """RETURNING. FORMAT JSON is the default of all types but jsonb."""
+        """The RETURNING clause. Its FORMAT is printed only for jsonb, as FORMAT JSON is the default for other types."""
         words = node.format if (node.domain or node.type) == oids.JSONB else ""
         return spaced("RETURNING", self.type_name(node.type, node.typmod, node.domain), words)
 

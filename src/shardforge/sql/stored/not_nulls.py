@@ -38,7 +38,8 @@ class NotNullConstraint(NamedTuple):
 def names_all_not_nulls(catalog: CatalogSnapshot) -> bool:
     """Whether every NOT NULL counts as a named constraint, which requires a database that reports version 18.
 
-    Applications for older versions may use the derived names, such as `t_a_not_null`, for their own CHECK constraints.
+    It must not count in other databases, because applications written for older versions may use a derived name, such
+    as `t_a_not_null`, for a CHECK constraint of their own.
     """
     return catalog.database.postgresql_version >= 18
 

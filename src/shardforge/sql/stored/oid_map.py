@@ -29,8 +29,8 @@ class OidMap:
     def __init__(self, oids: Mapping[int, int], namesakes: Mapping[int, int] | None = None) -> None:
         """`oids` maps old oids to new ones.
 
-        `namesakes` maps the old oid of an object that a stored query names to the oid of the object that now has that
-        name.
+        `namesakes` serves stored queries that use objects outside the copy. It maps the old oid of such an object to
+        the oid of the existing object with the same name.
         """
         self._oids = oids
         self._namesakes = namesakes or {}
@@ -74,7 +74,7 @@ def lasting[D: Descriptor](objects: Sequence[D]) -> list[D]:
     inside = {oid for found in left for oid in own_oids(found)}
     copied: list[D] = []
     for found in left:
-        with suppress(MissingError):  # it belongs to an excluded object, as a table's statistics do
+        with suppress(MissingError):  # skip an object that requires an excluded object
             new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid in inside)
             if isinstance(new, Table) and new.inheritance == Inheritance():
                 new = replace(new, inheritance=None)

@@ -39,7 +39,7 @@ class Recording:
 
     def bind(self, statement: Node) -> BoundStatement:
         """Bind a statement that contains trees from `own`."""
-        self.environment.meanings = Resolutions()  # the nodes of an earlier statement may be freed
+        self.environment.meanings = Resolutions()  # keyed by id(), and earlier nodes may have been freed
         return bind_statement(statement, self.environment)
 
     def uses(self, types: Iterable[int] = ()) -> Uses:
@@ -85,7 +85,7 @@ def _written_out(meanings: Resolutions, node: Any) -> Any:
         return node
     yield_point()
     for names in meanings.qualified.get(id(node.get("ColumnRef")), ()):
-        if node["ColumnRef"]["fields"][-1] == {"String": {"sval": names[-1]}}:  # else it would rename an output
+        if node["ColumnRef"]["fields"][-1] == {"String": {"sval": names[-1]}}:  # otherwise an output name changes
             return reference(*names)
     return {key: _written_out(meanings, value) for key, value in node.items() if key != MARK}
 

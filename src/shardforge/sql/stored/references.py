@@ -1,11 +1,12 @@
-"""Declares which descriptor fields hold oids, and what each oid means. PURE.
+"""Declares which fields of descriptors (stored object definitions) hold oids, and what each oid means. PURE.
 
-`FIELDS` is the only list of them. Code that copies an object uses it to find, replace and remove oids. A test fails if
-a descriptor has a field that is neither declared here nor known to hold no oid.
+A restore or a database copy gives objects new oids. It uses `FIELDS`, the only list of these fields, to find and
+replace every oid. A test fails if a descriptor has a field that is neither declared here nor known to hold no oid.
 
 Each field is declared with a *shape*: a function that traverses its value. The shape also determines what happens when
 a referenced object is missing from the copy. The nearest enclosing `_some`, `_keyed` or `_optional` then omits its
-value. If there is none, the whole object cannot be copied.
+value. For example, `foreign_keys` is a `_some`, so a table copied without the table that it references loses only that
+foreign key. If no such shape encloses the oid, the whole object cannot be copied.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ class Kind(enum.Enum):
     When a single table is copied, only the existing object of that name can replace it.
     """
     MENTIONED = enum.auto()
-    """An object that a constant references. It may have been dropped, unless the definition also has it as NAMED."""
+    """An object that a reg* constant references.
+
+    The object may have been dropped, unless the same definition also references it as NAMED.
+    """
     FORMER = enum.auto()
     """An object that only dropped columns and old rows used. It may have been dropped."""
 
@@ -148,14 +152,17 @@ Shape = Callable[[_Walk, Any], Any]
 
 
 def rewritten[S: Struct](found: S, new_oid: Callable[[Reference], int | None]) -> tuple[S, list[Omission]]:
-    """A descriptor with new oids, and the values omitted because `new_oid` returned None. Raises: MissingError."""
+    """Replace each oid by the result of `new_oid`, where None means that the object is missing from the copy.
+
+    Returns the new descriptor, and the values that were omitted because of missing objects. Raises: MissingError.
+    """
     yield_point()
     walk = _Walk(new_oid)
     return walk.part(found), walk.omissions
 
 
 def pruned[S: Struct](found: S, keeps: Callable[[Reference], bool]) -> tuple[S, list[Omission]]:
-    """A descriptor without the references that `keeps` rejects, and the omitted values. Raises: MissingError."""
+    """Remove the references that `keeps` rejects. Returns the descriptor and the omissions. Raises: MissingError."""
     return rewritten(found, lambda reference: reference.oid if keeps(reference) else None)
 
 
@@ -218,7 +225,7 @@ def _collation(walk: _Walk, kept: str) -> str:
 
 
 def _text(walk: _Walk, stored: str) -> str:
-    """Map the oids in SQL text. They occur in queries from an earlier release, and where an author wrote them."""
+    """Map the oids embedded in SQL text, which an earlier release or the query's author put there."""
     return renumbered_text(stored, partial(walk.oid, Kind.USE), partial(walk.oid, Kind.MENTIONED))
 
 

@@ -105,8 +105,8 @@ class RegColumns:
     def map_by(self, new_oids: Mapping[int, int]) -> RegMap:
         """Build the remapping for objects with these new oids.
 
-        A value that references a dropped object may collide with a new oid. It is mapped to a vacated oid, so that
-        distinct values stay distinct.
+        A stored value may reference a dropped object whose oid has now been given to a copied object. Such a value is
+        mapped to an old oid that is no longer in use, so that distinct values stay distinct.
         """
         if not self._columns:
             return UNCHANGED

@@ -1,10 +1,11 @@
-"""Declares the changes to the results of immutable functions (docs/internals/semantics.md). PURE.
+"""Lists the immutable functions whose results have changed (docs/internals/semantics.md). PURE.
 
-When you change what such a function returns, add a row here. Indexes, generated columns and partition keys that call it
-are then recomputed. A change from an error to a value needs no row, because no result was stored.
+Indexes, generated columns and partition keys store such results, which a change makes outdated. When you change what an
+immutable function returns, add an entry to `RESULT_CHANGES`, and the objects that call it are recomputed. A change from
+an error to a value needs no entry, because no result was stored.
 
-A revision is the number of the cluster version whose release computes the results. `staleness` compares these rows with
-the revision and the reported PostgreSQL version under which each object was computed.
+A revision identifies a release by its cluster version, such as 7 for 0.7.0. `staleness` compares the entries with the
+revision and the reported PostgreSQL version under which each object was computed.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class ResultChange:
     """Alternatively, the first reported PostgreSQL version with the new results."""
     when: Callable[[Application], bool] = lambda _call: True
     is_rare: bool = False
-    """Whether only unusual values are affected. Such an index stays in use while it is rebuilt."""
+    """Whether only unusual values are affected. If so, an affected index stays in use while it is rebuilt."""
     is_reproducible: bool = False
     """Whether `staleness.as_recorded` can reproduce the old results for a direct call."""
 

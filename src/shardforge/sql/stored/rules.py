@@ -56,7 +56,7 @@ _CUT: Final = frozenset({1042, 1043, 1560, 1562})
 _NOT_RETURNED: Final[Node] = {"RETURNING a column that is newer than the rule": {}}
 """A placeholder for a column that the rule's RETURNING lacks.
 
-The binder rejects any unknown node as unsupported, and uses its name as the error's text.
+It is deliberately not a valid node. The binder rejects it as unsupported, and uses its key as the error's text.
 """
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
 
@@ -143,9 +143,10 @@ class StatementRows:
         self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
         self._reveals = bool(self._views) or definition_of(self.node).has_bindings
-        """Whether `old` must be read through the alias `BELOW` (`bind.dml.revealed`).
+        """Whether `old` must be read through the alias `BELOW`, which exposes the relation's current column names.
 
-        That is necessary if the statement goes through views or is stored, since it may then use other column names.
+        A statement that goes through views, or that was stored before a rename, may use other names
+        (`bind.dml.revealed`).
         """
         self.columns = [c for c in with_view_defaults(self._views, self.relation) if not c.dropped and not c.hidden]
         self._width = width
@@ -499,7 +500,7 @@ def _lateral(item: Node) -> Node:
 
 
 def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> Node:
-    """Join an action with `rows`, filtered by the conditions. If `rows` is None, the action runs once."""
+    """Join a rule's action with the query `rows`, filtered by the conditions. Without `rows`, the action runs once."""
     ((kind, node),) = action.items()
     source = [] if rows is None else [{"RangeSubselect": {**subquery(rows, ROWS)["RangeSubselect"], "qualified": True}}]
     if kind == "NotifyStmt" or (not source and not conditions):

@@ -1,4 +1,8 @@
-"""Formats names and stored text for a session: omits unnecessary schemas, and prints strings without escapes."""
+"""Formats names and stored SQL text for display to a session, as in the output of the pg_get_* functions.
+
+Stored text does not depend on any session's settings, but its display does. `Reader` omits the schemas that the
+session's search path makes unnecessary, replaces oids by names, and prints times in the session's zone and style.
+"""
 
 from __future__ import annotations
 
@@ -106,9 +110,9 @@ class Reader:
         return self.with_names(_CONSTANT.sub(self._constant, text) if "'::" in text else text)
 
     def with_names(self, text: str) -> str:
-        """Like `visible`, for text that will be bound again.
+        """Like `visible`, for text that will be parsed again.
 
-        Times are not reformatted, because zone abbreviations are ambiguous.
+        Time constants are not converted to the session's style, because zone abbreviations are ambiguous.
         """
         return plain_strings(visible_names(text, self.catalog, self.search_path))
 

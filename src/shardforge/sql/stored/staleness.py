@@ -1,14 +1,16 @@
 """Determines which stored results are stale because a function's results have changed since. PURE.
 
 Indexes, generated columns and partition keys store the results of immutable functions. A release, or a change of the
-PostgreSQL version that a database reports, can change those results (`result_changes`). So each such object has a
-record of the `Semantics` under which it was computed: the reported version, and the revision, which is the cluster
-version whose release computed the results. An object is stale if a change that affects it lies between its record and
-the database's current semantics. A missing record is older than every change. Plans avoid a stale index until a
-background job has rebuilt it. See docs/internals/semantics.md.
+PostgreSQL version that a database reports, can change those results (`result_changes`). For example, if a release
+changes `to_tsvector`, a search through an existing index on that function can miss rows.
 
-Invariant: the result depends only on descriptors. All processes, a standby and a restored database therefore agree
-immediately, and no statement depends on the rebuild job.
+Each such object therefore stores a *record* of the `Semantics` under which it was computed: the reported version, and
+the revision, which identifies the release by its cluster version. An object is stale if a change that affects it lies
+between its record and the database's current semantics. A missing record is older than every change. Plans avoid a
+stale index until a background job has rebuilt it. See docs/internals/semantics.md.
+
+Invariant: staleness depends only on the stored definitions. All processes, a standby and a restored database therefore
+agree immediately, and no statement depends on the rebuild job.
 """
 
 from __future__ import annotations
@@ -81,7 +83,8 @@ def missed_changes(
     missed = [one for one in _remembered(catalog.unrecorded(), table, texts) if _lies_between(one.change, record, now)]
     if all(one.is_direct for one in missed):
         return missed
-    # A new function body can end the staleness without changing the table, so a cached plan must depend on the bodies.
+    # Replacing a function's body can end the staleness without changing the table. Bypass the cache, so that the
+    # lookups of those functions are recorded as dependencies of the plan.
     return [one for one in _dependencies_of(catalog, table, texts) if _lies_between(one.change, record, now)]
 
 
@@ -123,11 +126,12 @@ def _outdated(table: Table, part: str, remedy: str) -> QueryError:
 
 
 def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
-    """The table as writers see it: a constraint's index is marked 'stale' if its old entries cannot be reproduced.
+    """Return the table as writers see it, with the constraint indexes that can no longer be enforced marked 'stale'.
 
-    An index whose entries can be reproduced enforces the old semantics until it is rebuilt. A temporary table is never
-    rebuilt by the job, so all its stale constraint indexes except the primary one are marked. A database without a
-    revision cannot rebuild anything, so its tables are written as in release 0.6.0.
+    A marked index accepts no new entries. An index is not marked if the old function results can still be reproduced;
+    it then enforces the old semantics until it is rebuilt. A temporary table is never rebuilt by the job, so all its
+    stale constraint indexes except the primary one are marked. A database without a revision cannot rebuild anything,
+    so its tables are written as in release 0.6.0.
     """
 
     def marked(index: Index) -> Index:
@@ -232,7 +236,7 @@ def _calls(catalog: CatalogSnapshot, table: Table, texts: Iterable[str]) -> Iter
     for text in texts:
         try:
             bound = bind_table_expression(text, table, BindEnvironment(catalog=catalog, search_path=()))
-        except DatabaseError:  # it cannot be evaluated either, but queries on the table must still be planned
+        except DatabaseError:  # a broken expression must not prevent the planning of queries on the table
             continue
         yield from (node for node in walk.nodes(bound) if isinstance(node, Application))
 
@@ -264,6 +268,6 @@ def _bodies(catalog: CatalogSnapshot, oid: int) -> Iterator[str]:
         names = {quoted.replace('""', '"') or plain.lower() for quoted, plain in _NAME.findall(routine.source)}
         called = {known.routine.id for name in names for known in routines.named(name)}
         called |= {known.routine.id for known, operator in routines.operators() if operator.name in routine.source}
-        called |= set(routine.uses.others if routine.uses else ())  # they may have been renamed
+        called |= set(routine.uses.others if routine.uses else ())  # renamed functions no longer match by name
         waiting += sorted(called - seen)
         seen |= called

@@ -27,7 +27,10 @@ _TIMINGS: Final = {"a": ("AFTER", 0), "b": ("BEFORE", 2), "i": ("INSTEAD OF", 64
 def bind_condition(
     environment: BindEnvironment, table: Table, node: Node, named: Table
 ) -> tuple[Expression, dict[int, tuple[str, str]]]:
-    """Bind a WHEN condition over `old` and `new`. Also returns each column's (row, name in `named`)."""
+    """Bind a WHEN condition over `old` and `new`.
+
+    Also returns, for each bound column, its row ("old" or "new") and its name in the table `named`.
+    """
     shared = Shared(environment)
     definition = definition_of(*node.values())
     shared.silent = definition.is_fixed or definition.is_spelled
@@ -87,7 +90,7 @@ def type_bits(trigger: Trigger) -> int:
 
 
 def trigger_text(table: Table, trigger: Trigger, on: str, function: str, referenced: str) -> str:
-    """CREATE TRIGGER; `on`, `function` and `referenced` are names as SQL."""
+    """The CREATE TRIGGER statement. `on`, `function` and `referenced` are names that are already quoted for SQL."""
     columns = {column.id: quote_identifier(column.name) for column in table.columns}
     events = []
     for event, word, _ in _EVENTS:

@@ -1,4 +1,8 @@
-"""Finds and replaces the stored expressions in a descriptor's fields."""
+"""Lists and rewrites the stored expressions of a catalog object: defaults, checks, index expressions and so on.
+
+These are spread over many fields of an object's definition (its descriptor). Code that tracks dependencies or rewrites
+expressions uses this module, so that it need not know those fields.
+"""
 
 from __future__ import annotations
 

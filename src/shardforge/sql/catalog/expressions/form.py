@@ -22,7 +22,7 @@ STORED_ROW: Final = "pg_row"
 OWN_ROW: Final = 1
 """The placeholder oid that bindings use for that table's row type. No real type has it."""
 PART: Final = "part"
-"""The `Binding.value` that marks a reg* constant inside an array or a row. As in PostgreSQL, it is no dependency."""
+"""The `Binding.value` of a reg* constant in an array or a row. As in PostgreSQL, it creates no dependency."""
 WHOLE_ROW: Final = re.compile(rf"""E'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|\b({STORED_ROW})\.\*""", re.DOTALL)
 """Captures a whole-row reference in group 1. It also matches quoted tokens, so that their contents are skipped."""
 
@@ -36,10 +36,10 @@ class StoredExpression(msgspec.Struct, frozen=True, omit_defaults=True):
     converted: bool = False
     """Whether the text was converted from the legacy format, and so has its implicit casts written out."""
     former_names: tuple[tuple[str, str], ...] = ()
-    """Each renamed column, with the old name by which the text selects it from a value of the table's row type.
+    """The renamed columns that the text selects from a whole-row value, each with the old name that the text uses.
 
-    Columns are identified by name, because partitions, children and copies share the text but have other column
-    numbers.
+    Columns are identified by name, because partitions, children and copies of the table share the text but have other
+    column numbers.
     """
 
 

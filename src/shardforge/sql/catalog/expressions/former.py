@@ -134,7 +134,7 @@ def visible_names(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
     if "pg_catalog." not in text:
         return text
     text = _FIELD.sub(field, _OPERATOR.sub(operator, text))
-    if STORED_ENUM in text:  # skip the regex, which is tried at every character
+    if STORED_ENUM in text:  # otherwise skip the regex, which is slow because it is tried at every character
         text = _LABEL.sub(label, text)
     text = visible_types(_NEWER.sub(newer, text), catalog, search_path)
     return ROUTINE.sub(called, text) if routines else text

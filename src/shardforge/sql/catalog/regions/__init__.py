@@ -1,7 +1,9 @@
-"""Finds the keys of an ordered index whose values overlap, contain or lie within a given value. PURE.
+"""Lets an ordered index answer overlap and containment conditions on networks and ranges. PURE.
 
-Such an operator and its other operand select a *region*: a set of key ranges of one column, called `stretches`.
-`networks` and `ranges` compute these, and define the keys of a `grouped` column. `IndexSpace` converts them to spans.
+For example, all values that satisfy `address << '10.0.0.0/8'` lie in one contiguous range of index keys. Such a key
+range is called a *stretch*, and all the stretches for one condition are its *region*. `networks` and `ranges` compute
+the stretches, and `IndexSpace` converts them to the key spans that a scan reads. Those two modules also define the keys
+of a `grouped` index column, which are arranged so that such a search needs few seeks.
 
 Invariant: a region contains at least all values that satisfy the operator. The scan rechecks the operator.
 """

@@ -1,7 +1,8 @@
 """Computes which key ranges (stretches) of an inet or cidr index column can satisfy a containment operator. PURE.
 
 A value is encoded as its family, network, mask length and address (`types.network`). The values within a network
-therefore form one key range. The values that contain a network form one range for each shorter mask.
+therefore form one key range. The values that contain a network form one range for each shorter mask. For example, those
+that contain 10.1.0.0/16 are found under 10.1.0.0/16, 10.0.0.0/15, and so on down to 0.0.0.0/0.
 
 Hash sharding spreads an index over buckets. A *grouped* column has the same keys as any other, but their bucket depends
 only on the network, so each mask needs one seek instead of one per bucket.
@@ -40,7 +41,7 @@ class NetworkKeys:
         return key[: len(key) // 2 + 1]
 
     def count(self, relation: Relation) -> tuple[int, int]:
-        """The expected numbers of stretches that lie in a single bucket, and of those that may span all buckets."""
+        """Estimate the number of stretches, for the planner: (those in one bucket, those that may span all buckets)."""
         inside = int(relation in ("within", "strictly within", "overlaps"))
         masks = 0 if relation in ("within", "strictly within") else _MASKS
         return (masks, inside) if self._is_placed else (0, masks + inside)
@@ -51,7 +52,9 @@ class NetworkKeys:
         return True
 
     def stretches(self, relation: Relation, operand: bytes) -> Iterator[Stretch]:
-        """The stretches that contain all values that are in this relation to the operand."""
+        """The stretches that cover all values that satisfy the operator `relation`, such as "within", with
+        `operand`.
+        """
         network = network_of(operand)
         if relation in ("contains", "strictly contains", "overlaps"):
             yield from self._around(network, network.length + (relation == "contains"))

@@ -1,8 +1,9 @@
 """Computes which key ranges (stretches) of a range or multirange index column can satisfy an operator. PURE.
 
-Keys sort ranges by lower bound, which does not limit how early a range that reaches a given value can start. A
-*grouped* column therefore divides ranges into width classes, as `encoding.keys` does for shapes. Within a class, a
-range that reaches a value starts at most the class's maximum width before it. The keys of a grouped column are:
+Keys sort ranges by lower bound. That is of little help in finding the ranges that contain 100, because a wide range can
+start arbitrarily early. A *grouped* column therefore divides ranges into classes by width, as `encoding.keys` does for
+geometric values. In the class of widths up to 8, only the ranges that start between 92 and 100 need to be read. The
+keys of a grouped column are:
 
     range         <class> <the range's key>
     multirange    <class> <the key of the range from its first to its last bound> <the multirange's key>
@@ -74,7 +75,10 @@ _SCALES: Final = {
     "float8": _FLOATS,
     "numeric": _Scale(tuple(map(Decimal, _FRACTIONS)), _numeric_width, _DOWN.subtract, Decimal("-Infinity")),
 }
-"""FROZEN: the class numbers are stored in keys. The timestamp classes span 33 milliseconds to 71 years."""
+"""The width classes of each subtype. FROZEN: they must never change, because class numbers are stored in keys.
+
+The timestamp classes span 33 milliseconds to 71 years.
+"""
 
 
 class _Reach(NamedTuple):
@@ -128,7 +132,7 @@ class RangeKeys:
         return key[:1]
 
     def count(self, relation: Relation) -> tuple[int, int]:
-        """The expected numbers of stretches that lie in a single bucket, and of those that may span all buckets."""
+        """Estimate the number of stretches, for the planner: (those in one bucket, those that may span all buckets)."""
         return (0, 2) if self.is_in_order else (len(self._classes) + 1, 0)
 
     def is_narrow(self, relation: Relation) -> bool:
@@ -145,7 +149,10 @@ class RangeKeys:
             yield from _in_class(head, start, end)
 
     def stretches(self, relation: Relation, operand: Any) -> Iterator[Stretch]:
-        """The stretches that contain all values that are in this relation to a range, multirange or element."""
+        """The stretches that cover all values that satisfy the operator `relation`, such as "overlaps", with `operand`.
+
+        The operand is a range, a multirange or an element.
+        """
         if relation == "has element":
             yield from self._reached(_Reach(None, operand, operand))
             return
@@ -168,7 +175,8 @@ class RangeKeys:
             earliest = None if ends_from is None or scale is None else scale.before(ends_from, width)
             yield from _in_class(head, start if earliest is None else self._least_with(earliest, earliest), end)
         if ends_from is not None:
-            # Ranges with equal lower bounds sort by upper bound. Exploit that for the case that many share one.
+            # Ranges with equal lower bounds sort by upper bound. Many ranges may start at minus infinity or be
+            # unbounded below, so skip those of them that end too early.
             start = self._least_with(None, ends_from)
             if scale is not None and scale.least is not None:
                 yield from _in_class(self._classes[-1], start, min(end, self._least_with(scale.least, scale.least)))

@@ -1,4 +1,9 @@
-"""Defines a stretch, which is a range of one column's encoded values, and the operators that select one. PURE."""
+"""Defines a stretch: a contiguous range of one index column's encoded values. PURE.
+
+A condition such as overlap or containment on a network or range column is translated into the stretches in which
+matching values can lie, so that an index scan reads only those. `Relation` names these operators; it does not mean a
+table here.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ class Stretch(NamedTuple):
     start: bytes
     end: bytes
     placed_as: bytes | None = None
-    """The encoding of a value in the same bucket as all of these, or None if they may span buckets."""
+    """A value that hashes to the same bucket as all values of the stretch, or None if they may span buckets."""
 
     def behind(self, head: bytes, *, is_bytea: bool, descending: bool) -> Bounds:
         """The span of the keys in which `head` is followed by a value in this stretch."""

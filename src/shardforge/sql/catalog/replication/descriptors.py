@@ -51,7 +51,7 @@ class Subscription(msgspec.Struct, frozen=True):
     id: int
     name: str
     connection: str
-    """The connection string. It may contain a password, so it is never displayed."""
+    """The connection string. It may contain a password, so `shown_connection` is displayed instead."""
     shown_connection: str
     publications: tuple[str, ...]
     slot: str | None

@@ -1,6 +1,8 @@
 """Journals the changes to published rows that logical decoding cannot derive from the rows' versions. PURE.
 
-Row versions show only the state before and after a transaction. A transaction therefore writes journal entries for:
+Logical decoding reads MVCC row versions, not a write-ahead log. The versions show only the state before and after a
+transaction: if it inserts a row and then updates it, only the final row is visible. A transaction therefore writes
+journal entries for:
 
 - Each change to a row that it has already written, and each update of a row's key or unique values. Such an entry is a
   *step*. The versions thus describe at most the first change of each key, and the steps describe all later ones in
@@ -9,7 +11,7 @@ Row versions show only the state before and after a transaction. A transaction t
 - DDL that replaces or removes the storage of a published table. In storage that the transaction has rewritten or
   published, every change is a step.
 
-An entry is split into pieces, which are stored in the *keys* of tombstones:
+An entry is split into pieces. Each piece is embedded in a *key*, which the transaction deletes, leaving a tombstone:
 
     h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of an entry>
 

@@ -1,4 +1,8 @@
-"""Defines the names of a migration's objects, shared by `shardforge migrate` and its subscription worker."""
+"""Defines the names of the objects with which `shardforge migrate` moves a PostgreSQL database into this cluster.
+
+The migration uses logical replication: a publication and a slot at the source, and a subscription here. Both the
+command and the subscription's worker need these names.
+"""
 
 from typing import Final
 
@@ -10,6 +14,7 @@ INSERTS: Final = f"{MOVE}_inserts"
 Publishing their updates would make the application's UPDATE statements fail.
 """
 DROP_TRIGGERS: Final = f"DROP FUNCTION IF EXISTS {MOVE}.note_rows, {MOVE}.note_stranger CASCADE"
+"""Drops the triggers that record writes to this cluster's tables during a migration (`migration.workspace`)."""
 
 
 def comparison_slot(slot: str) -> str:

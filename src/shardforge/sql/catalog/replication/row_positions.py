@@ -1,15 +1,17 @@
 """Assigns positions (LSNs) to the rows of a logical replication stream. PURE.
 
-A transaction's end position is its commit timestamp. The next transaction may commit a microsecond later, so there is
-no space for its rows between the two. Rows are instead numbered by a counter that trails the timestamps, and that gap
-leaves room for large transactions. To a consumer, each transaction looks like a PostgreSQL transaction that wrote its
-rows some time before it committed. Rows that do not fit into the gap share one position just before the commit.
+Consumers such as Debezium expect each row to have its own WAL position, but this database has only commit timestamps. A
+transaction's end position is therefore its commit timestamp. The next transaction may commit a microsecond later, so
+there is no space for its rows between the two. Rows are instead numbered by a counter that lags up to `ROOM` behind the
+timestamps, which leaves room for large transactions. To a consumer, each transaction looks like a PostgreSQL
+transaction that wrote its rows some time before it committed. If the counter catches up with the commit timestamp, the
+remaining rows do not fit, and share one position just before the commit.
 
 A stream calls `Positions.take` for each row and `end` after each transaction. When the consumer confirms a position,
-`restart` gives the slot's new `kept` timestamp, from which the next stream starts, and the counter to save with it.
+`restart` returns the timestamp from which the next stream starts (`Slot.kept`), and the counter to save with it.
 
 Invariants: row positions never decrease. A row precedes its commit, so confirming a row never confirms its transaction.
-A stream that restarts at a slot's `kept` timestamp assigns the same position again to each row that fit.
+A stream that restarts at `Slot.kept` assigns the same position again to each row that fit.
 """
 
 from __future__ import annotations
@@ -35,7 +37,11 @@ Beyond it, every second point is discarded, so the slot retains slightly more ro
 
 
 def _numbering(slot: Slot) -> Numbering:
-    """The slot's row counter. It starts after the snapshot, because some consumers keep each key's highest position."""
+    """The slot's row counter.
+
+    A new counter starts above the position of the slot's snapshot, because some consumers keep only the change with the
+    highest position for each key.
+    """
     return slot.numbering or Numbering(Timestamp(0), slot.kept + 1)
 
 
@@ -73,7 +79,9 @@ class Positions:
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
         """For each unconfirmed transaction, the last timestamp before it and the counter at that point."""
         self._overlong: OrderedDict[int, int] = OrderedDict()
-        """Maps position + size to position, for recent rows where that sum reaches their commit."""
+        """Maps position + size back to position, for recent rows where that sum reaches their commit (see
+        `meant_by`).
+        """
 
     def meant_by(self, confirmed: int) -> int:
         """The position that a consumer's confirmation really refers to.
@@ -94,7 +102,10 @@ class Positions:
         return self._last.commit
 
     def take(self, commit: Timestamp, size: int) -> int:
-        """Assign the position of a transaction's next message, which is `size` bytes long."""
+        """Assign the position of a transaction's next message, which is `size` bytes long.
+
+        Messages that do not fit share one position, chosen to differ from the one at which the consumer resumed.
+        """
         position = max(self._next, commit - ROOM)
         if position == self._last.commit:  # skip this position: a consumer that stopped at that commit searches for it
             position += 1
@@ -121,8 +132,8 @@ class Positions:
     def restart(self, confirmed: Timestamp, decoded: Timestamp) -> tuple[Timestamp, Numbering]:
         """The latest timestamp at which the next stream can start, and the counter at that point.
 
-        All transactions up to `decoded` have ended. Some consumers confirm only changes and never keepalives. Their
-        slots must not fall behind while the database is idle, so the result may exceed `confirmed`.
+        The caller has called `end` for all transactions up to `decoded`. Some consumers confirm only changes and never
+        keepalives. Their slots must not fall behind while the database is idle, so the result may exceed `confirmed`.
         """
         restarts = self._restarts
         if confirmed >= self._last.commit:

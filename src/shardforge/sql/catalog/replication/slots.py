@@ -72,7 +72,7 @@ class Sending(msgspec.Struct):
 
 
 class SlotState(NamedTuple):
-    """A slot's state as the controller last observed it."""
+    """A slot's state as last observed by the controller, the process that runs cluster-wide jobs."""
 
     slot: Slot
     behind_seconds: float
@@ -101,7 +101,10 @@ async def all_slots(coordinator: Coordinator) -> list[Slot]:
 
 
 async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> Slot | None:
-    """Store and return the result of `decide` on a slot, where None means no slot. Propagates its errors."""
+    """Update a slot in one transaction: `decide` maps the stored slot to the new one, which is also returned.
+
+    None means that the slot does not exist, so `decide` can create or drop it. Errors from `decide` propagate.
+    """
     key = meta_key("slot", name)
 
     async def write(transaction: Transaction) -> Slot | None:

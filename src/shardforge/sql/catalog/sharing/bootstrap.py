@@ -94,7 +94,8 @@ async def _missing(coordinator: Coordinator, locale: str) -> tuple[list[Change],
     stored = await stored_rows(coordinator, codec.kind_prefix("database"), codec.kind_prefix("role"))
     found = [codec.decode_row(row)[1] for rows in stored for _, row in rows]
     created = [] if found else _first_objects(locale)
-    # Release 0.1.0 had no templates. If the catalog log exists they were created, though users may have dropped them.
+    # Add the templates that release 0.1.0 lacked. If the catalog log exists, a later release has already created them,
+    # so a missing template was dropped by a user and must not be recreated.
     has_templates = any(isinstance(one, Database) and one.template for one in found)
     if not has_templates and await coordinator.read_latest(POSITION_KEY) is None:
         created += _with_schemas(TEMPLATES, "" if found else locale)

@@ -1,9 +1,11 @@
-"""Enforces the `versions.Declared` annotations on descriptor fields. PURE.
+"""Enforces the `versions.Declared` annotations on the fields of descriptors (stored object definitions). PURE.
 
-An annotation gives the cluster version that a field requires, and whether a copy of the object keeps the field.
-`checked_version` runs whenever a descriptor is encoded, and rejects one that uses a field that not all nodes can read
-yet. `as_copied` resets the fields that a copy must not keep. Both descend only into those parts of a descriptor whose
-types contain a matching field.
+During a rolling upgrade, a new node must not store a definition that old nodes would misread. A new field is therefore
+annotated with the cluster version that it requires. `checked_version` runs whenever a descriptor is encoded, and
+rejects the descriptor if it uses a field that not all nodes can read yet.
+
+The annotation also states whether a copy of the object keeps the field, and `as_copied` resets those that it must not
+keep. Both functions descend only into those parts of a descriptor whose types contain a matching field.
 """
 
 from __future__ import annotations

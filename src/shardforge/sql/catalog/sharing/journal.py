@@ -58,7 +58,7 @@ def position_in(stored: bytes | None) -> int:
 async def append(transaction: Transaction, revision: Revision) -> Revision:
     """Write the next entry, and return it with its position. Other DDL cannot commit until the transaction ends."""
     content = await run_preemptible(_encode, revision)
-    transaction.lock_timeout_ms = 0  # this waits only for another commit
+    transaction.lock_timeout_ms = 0  # ignore the session's lock_timeout: this waits only for another commit
     position = position_in((await transaction.claim(POSITION_KEY))[1]) + 1
     await transaction.claim(slot_key(position))
     transaction.put(POSITION_KEY, codec.encode(position))

@@ -1,8 +1,8 @@
-"""Determines from a table's descriptor which ICU library its stored keys need. PURE.
+"""Determines from a table's definition which ICU library its stored keys need. PURE.
 
-Collation sort keys differ between ICU libraries, so a descriptor records a digest that identifies the library. Releases
-up to 0.4.0 did not. Their keys are *unchecked* until `ddl.indexes.libraries` has found the library by comparing the
-keys with the rows.
+Collation sort keys differ between ICU libraries, so an index can only be searched with the library that wrote it. The
+definition therefore records a digest that identifies that library. Releases up to 0.4.0 recorded no digest. Their keys
+are *unchecked* until `ddl.indexes.libraries` has identified the library by comparing the keys with the rows.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from shardforge.sql.types.collation.orders import is_available, is_current, lack
 
 
 def check_lock(table_id: int) -> int:
-    """The table lock key on which statements wait while a table's keys are being checked. No object has this oid."""
+    """The pseudo-oid whose table lock statements wait on while a table's keys are being checked."""
     return -table_id
 
 
@@ -27,7 +27,10 @@ def expressions_of(index: Index) -> list[str]:
 
 
 def has_unchecked_expressions(table: Table, index: Index) -> bool:
-    """Whether the system's ICU may have computed an index's expressions. Only binding them can confirm it."""
+    """Whether an index that records no library may have had its expressions computed by the system's ICU.
+
+    This is a conservative test on the text. Only binding the expressions can confirm it.
+    """
     texts = expressions_of(index) if index.computed_by is None else []
     if not texts:
         return False

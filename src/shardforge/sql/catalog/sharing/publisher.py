@@ -1,6 +1,7 @@
 """Commits DDL and statistics, and makes them visible in every process.
 
-1. For DDL, *mark* the catalog in every process, to signal that a commit is pending (rule R9).
+1. For DDL, *mark* the catalog in every process, to signal that a commit is pending (rule R9). While it is marked, a
+   process cannot assume that its cached definitions are current.
 2. Append the changes to the catalog log (`journal`), in the committing transaction.
 3. Commit, and install the log entry in this process.
 4. Ask the other processes to install the entry, and release the mark.
@@ -107,7 +108,7 @@ class Publisher:
             return None
         unseen = self._catalog.filled_for(changes)
         revision = await journal.append(transaction, Revision(0, changes, statistics, analyzed, unseen))
-        await self._catalog.reach(revision.position - 1)  # so that the commit installs without waiting
+        await self._catalog.reach(revision.position - 1)  # so that `committed` can install this entry without waiting
         return revision
 
     def committed(

@@ -1,8 +1,11 @@
-"""Tracks the earliest timestamp at which a table's rows and indexes can be read (rule R9). PURE.
+"""Tracks the earliest timestamp at which a table's rows and each of its indexes can be read (rule R9). PURE.
 
-A descriptor is written before its commit timestamp is known, so it can record only the timestamps of earlier commits.
-Any part without a recorded timestamp is readable from the descriptor's own commit. Each process fills that in when it
-installs or loads the descriptor, and the next DDL persists it.
+A transaction whose snapshot predates CREATE INDEX, for example, would not see all entries of the new index, so it must
+not use it. `Table.readable_from` holds these timestamps.
+
+A table's definition (descriptor) is written before its commit timestamp is known, so it can record only the timestamps
+of earlier commits. An index or storage without a recorded timestamp is readable from the descriptor's own commit. Each
+process fills that in when it installs or loads the descriptor, and the next DDL persists it.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ ALWAYS: Final = 0
 
 
 def _parts(table: Table) -> list[int]:
-    """The key numbers of the table's storage and of its public secondary indexes."""
+    """The numbers that identify, in keys, the table's storage and its public secondary indexes."""
     return [storage_number(table), *[index.number for index in table.indexes[1:] if index.state == "public"]]
 
 
@@ -29,9 +32,10 @@ def loaded(table: Table, timestamp: int) -> Table:
 
 
 def committed(before: Table | None, table: Table, timestamp: int, unseen: Collection[int]) -> Table:
-    """Fill in the timestamps of a descriptor that was just committed. For `unseen`, see `Revision`.
+    """Fill in the timestamps of a descriptor that was just committed.
 
-    An older snapshot sees a new table as empty, unless part of its data was committed before its descriptor.
+    `unseen` lists the indexes and storage whose data was committed separately, before the descriptor. A new table
+    without such data is readable at any timestamp, because an older snapshot simply sees it as empty.
     """
     if before is not None:
         return _with_times(table, before.readable_from, timestamp)

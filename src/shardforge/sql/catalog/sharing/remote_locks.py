@@ -72,11 +72,11 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     serials: list[int]
     """The serials of all its holders that have not ended."""
     held: list[tuple[Holder, dict[int, int]]]
-    """A subset of those holders, each with all of its locks. None of them is waiting."""
+    """Some of those holders, each with the bitmask of its modes on every table. None of them is waiting."""
 
 
 class Verdict(msgspec.Struct, frozen=True, array_like=True):
-    """Notifies the sender of a request that deadlock detection in another process has failed or advanced it."""
+    """Reports to a request's sender how another process resolved a deadlock: the request fails, or moves ahead."""
 
     serial: int
     ticket: Ticket
@@ -147,12 +147,12 @@ class RemoteLocks:
         self._peers.membership.calls.answer(RELEASE, self._on_release)
 
     def _sender(self, incarnation: int) -> _Sender:
-        if incarnation not in self._peers.others:  # it died while its call was waiting here
+        if incarnation not in self._peers.others:  # the sender died while its call was waiting here
             raise ConsensusError("this process is no longer a member of the cluster")
         return self._senders.setdefault(incarnation, _Sender())
 
     async def _on_request(self, incarnation: int, request: Request) -> bool:
-        await self._reach(request.position)  # work that starts after an OUTLAST must see earlier DDL
+        await self._reach(request.position)  # transactions that start after an OUTLAST must see earlier DDL
         note = self._sender(incarnation).note_for(request.holder, request.number)
         if note is None:
             return False

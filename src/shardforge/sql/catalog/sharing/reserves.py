@@ -1,8 +1,9 @@
-"""Reserves sequence values in the meta shard ahead of use, and hands them out from memory.
+"""Durably reserves sequence values in batches, so that most nextval calls can be served from memory.
 
-A reservation is a separate small transaction that is never rolled back. The next process to hand out values starts
-after the last reserved one, so no value is issued twice. The first reservation has 32 values, the same number that
-PostgreSQL logs ahead.
+A reservation advances the sequence's stored position in the meta shard, in a separate small transaction that is never
+rolled back. After a crash, the next process to hand out values starts after the last reserved one, so values may be
+skipped but none is issued twice. The first reservation has 32 values, the same number that PostgreSQL logs ahead. Later
+ones double in size up to `MOST_AHEAD`. `sequence_service` keeps one `Reserve` per sequence.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ async def update_position(
         try:
             return await transact(coordinator, write)
         except TransactionError as error:
-            if error.sqlstate != "40001":  # retry 40001: a lock lost in a lock reclaim must not fail the client
+            if error.sqlstate != "40001":  # retry on 40001: the client must not fail because a shard lost our lock
                 raise
 
 
@@ -86,7 +87,7 @@ class Reserve:
         self._end: int | None = None
         """The last reserved value, as stored.
 
-        None before the first reservation and after `set`, when `give_back` is a no-op.
+        It is None before the first reservation and after `set`. `give_back` then does nothing.
         """
         self._ahead = CACHE_AHEAD
         self._origin: tuple[int, codec.Position] | None = None

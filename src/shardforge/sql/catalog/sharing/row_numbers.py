@@ -20,7 +20,7 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 
 BLOCK: Final = limits.declare(__name__, "BLOCK", 4096, small=8)
 NEAR_ROWS_MAX: Final = 64
-"""The maximum number of written keys up to which a transaction's new rows are steered to a shard that it writes.
+"""New rows are steered to a shard that the transaction already writes only until it has written this many keys.
 
 Without a limit, a bulk load would fill a single shard.
 """
@@ -69,7 +69,7 @@ class RowNumbers:
         for key in written:
             span = self._coordinator.router.shard_of(key).descriptor.span
             first, end = bisect_left(_BOUNDARIES, span.start), bisect_right(_BOUNDARIES, span.end) - 1
-            if first < end:  # the shard contains these buckets entirely
+            if first < end:  # the shard contains the hash buckets from `first` to `end` entirely
                 block.size = BLOCK * BUCKETS // (end - first)
                 while (
                     end - first < BUCKETS

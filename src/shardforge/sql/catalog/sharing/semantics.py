@@ -1,8 +1,9 @@
 """Defines the records by which all processes agree on function results (docs/internals/semantics.md). PURE.
 
 An immutable function's result can change between releases, or with the PostgreSQL version that a database reports.
-Indexes, generated columns and partition keys store such results, so each records the `Semantics` that produced them. A
-*revision* is the number of the cluster version whose release computes the results.
+Indexes, generated columns and partition keys store such results, which could then disagree with newly computed ones.
+Each of them therefore records the `Semantics` that produced its results. A *revision* identifies the release whose
+behavior applies, by its cluster version: 6 for release 0.6.0, for example.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ KeyRevision = Annotated[int, Declared(ClusterVersion.V0_7, copied=True)]
 
 
 class Letters(msgspec.Struct, frozen=True):
-    """The contexts in which a database treats only ASCII characters as letters. Immutable, as stored results use it."""
+    """The contexts in which a database treats only ASCII characters as letters.
+
+    This never changes for a database, because stored results depend on it.
+    """
 
     ascii_collation: bool = False
     """Under the default collation: for `upper`, ILIKE and regular expressions."""

@@ -118,7 +118,7 @@ class SequenceStore:
         store.services.leaders.sql.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
-        """The reserves by storage number. Removing an entry only leaves a gap in its values."""
+        """The maps that hold the reserves, by storage number. Removing a reserve only leaves a gap in its sequence."""
         return self._reserves, self._temporary
 
     # ---- sessions --------------------------------------------------------------------------------
@@ -156,12 +156,15 @@ class SequenceStore:
         return spare.next - sequence.increment
 
     def allocates_at(self, shard: Shard, spares: Spares, statement_us: int, sequence: Sequence) -> bool:
-        """Whether fetching a session's next value needs a message to the process that leads `shard`."""
+        """Whether the session's next value must come from a remote controller that also leads `shard`.
+
+        If so, `allocate_with_locks` can fetch the value in the same message as a lock request to that shard.
+        """
         if self._store is None or sequence.temporary_session:
             return False
         spare = spares.by_storage.get(sequence.storage_id)
         if spare is not None and (spare.count or spare.statement_us == statement_us):
-            return False  # a loop allocates many values at once
+            return False  # a statement that needs many values fetches them in batches instead
         return shard.local is None and shard.node == self._store.services.controller
 
     async def allocate_with_locks(

@@ -1,6 +1,8 @@
-"""Acquires strong table locks (SHARE UPDATE EXCLUSIVE and above), which every process must grant.
+"""Acquires strong table locks (SHARE UPDATE EXCLUSIVE and above), which every server process must grant.
 
-`TableLocks.acquire` calls this module, and `remote_locks` answers in the other processes. A request takes these steps:
+Queries and DML take their weak locks only in their own process. DDL must therefore ask all processes, to be sure that
+none of them holds a conflicting lock. `TableLocks.acquire` calls this module, and `remote_locks` answers in the other
+processes. A request takes these steps:
 
 1. Allocate a timestamp as the request's *ticket*. Each process queues a table's requests in ticket order.
 2. Ask all other processes to TAKE the lock. If all grant it, catch up with the catalog log and take the lock here.
@@ -152,7 +154,7 @@ class StrongLocks:
             answers = await self._round(holding, waiter, Step.TAKE)
             if not all(answers.values()):
                 break
-            await self._catalog.catch_up()  # earlier holders may have unannounced commits
+            await self._catalog.catch_up()  # earlier holders may have committed DDL that is not yet announced
             if all(
                 incarnation in answers or incarnation == membership.incarnation for incarnation in membership.roster
             ):
@@ -173,7 +175,7 @@ class StrongLocks:
         return await self._peers.ask(REQUEST, request)
 
     def released(self, owner: LockOwner) -> None:
-        """Notify the other processes of the locks that a `shared` owner still holds."""
+        """Send the other processes the locks that the owner still holds, so that they release the rest."""
         holding = self._holdings[owner]
         if not holding.held():
             del self._holdings[owner]
@@ -188,10 +190,7 @@ class StrongLocks:
         return Standing(next(self._numbers), self._catalog.position, serials, held)
 
     async def _on_newcomer(self, _incarnation: int, _: None) -> Standing:
-        """Report all locks to a joining process.
-
-        It is already in the member list, so later requests will include it.
-        """
+        """Report all locks to a joining process. Later requests will include it, as it is already a member."""
         return self._standing(list(self._holdings.values()))
 
     async def _on_verdict(self, _incarnation: int, verdict: Verdict) -> None:

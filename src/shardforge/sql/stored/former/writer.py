@@ -131,7 +131,7 @@ class _Printer:
         match e:
             case tree.Const(value=Array(dims=(_,), lower=(1,)) | Record()) if (
                 e.type in COMPOSITE_OIDS
-            ):  # its text would hide labels and oids
+            ):  # as one literal, its enum labels and oids would be hidden
                 return self.show(_by_parts(e.value, e.type))
             case tree.Const():
                 return constant_text(e.value, e.type, e.typmod)

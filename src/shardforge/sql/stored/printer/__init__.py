@@ -1,11 +1,12 @@
 """Prints stored definitions as PostgreSQL does, for pg_get_viewdef, pg_get_expr and similar functions.
 
-The stored text is parsed and bound. The printer walks the parse tree, and takes each node's meaning from the binder
-(`bind.meanings`): its type, implicit casts, function, and the FROM item of each column. The printed text therefore has
-the same meaning under the reader's search path. `state` dispatches each node to the module that registered for it.
+The catalog stores SQL text, but returning it unchanged would not do: objects may have been renamed, and PostgreSQL
+prints a normalized form with explicit casts. The stored text is therefore parsed and bound. The printer walks the parse
+tree, and takes each node's meaning from the binder (`bind.meanings`): its type, implicit casts, function, and the FROM
+item of each column. The printed text thus has the same meaning under the search path of the *reader*, the session that
+asks for it. `state` dispatches each node to the module that registered for it.
 
-The reader is the session that asks for the text. The legacy format is that of release 0.6.0, which stores no bindings
-(the recorded objects of a text's names).
+Text in the *legacy format* of release 0.6.0 has no bindings, which record the object that each name resolved to.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 """
@@ -102,7 +103,8 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
     except QueryError as error:
         return _as_stored(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
     select = node["SelectStmt"]
-    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")  # set only by a rename
+    # The table has an alias only if it was renamed.
+    alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")
     p.ranges.former_names = {*query.former_names, alias, f"{alias}()"}
     with p.ranges.query(select["fromClause"]), p.qualifying(False):
         return finished(p.hidden(select["whereClause"]).text)

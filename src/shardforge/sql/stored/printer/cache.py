@@ -21,7 +21,11 @@ type Texts = dict[tuple[str, int, Style], tuple[ExpressionContext, str]]
 
 
 def texts_for(reader: Reader) -> Texts:
-    """The cache shared by all readers with the same names and formats. The caller adds entries."""
+    """The cache shared by all sessions with the same catalog, search path and output formats.
+
+    The caller adds entries. If the session's settings resolve names differently from `reader`, returns an empty,
+    unshared cache.
+    """
     settings, seen = reader.settings, (reader.catalog.definitions_version, tuple(reader.search_path))
     names: Any = getattr(settings, "catalog", None)  # used to print labels and reg* constants
     if names is None or (names.snapshot.definitions_version, tuple(names.search_path)) != seen:

@@ -1,5 +1,8 @@
 """Prints operators and the constructs built from them: IN, BETWEEN, row comparisons and subquery comparisons.
 
+PostgreSQL prints what its parser expands these constructs to, so this module repeats the expansion. For example, `a
+BETWEEN 1 AND 2` is printed as `((a >= 1) AND (a <= 2))`, and `a IN (1, 2)` as `(a = ANY (ARRAY[1, 2]))`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_oper_expr, get_sublink_expr, generate_operator_name),
 src/backend/parser/parse_expr.c for what each construct becomes.
 """
@@ -145,7 +148,7 @@ def _any_or_all(word: str, p: Printer, node: Node) -> Term:
         inner = right
         while "TypeCast" in inner:
             inner = inner["TypeCast"]["arg"]
-        if "SubLink" in inner and term.kind is Kind.TEST:  # it would be read as the subquery of ANY
+        if "SubLink" in inner and term.kind is Kind.TEST:  # without a cast, it would parse as ANY (subquery)
             return Term(f"{p.operand(term, Kind.OPEN)}::{p.reader.type_name(made.type)}", Kind.CLOSED)
         return term
 
@@ -258,7 +261,10 @@ def _beside_query(p: Printer, names: Sequence[str], left: Node, bound: tree.Expr
 
 
 def _before_in(p: Printer, term: Term) -> str:
-    """Parenthesize the left operand where needed. PostgreSQL never does here, even if that changes the meaning."""
+    """Parenthesize the left operand of a subquery comparison where needed.
+
+    PostgreSQL never adds these parentheses, even if their absence changes the meaning.
+    """
     loose = term.kind in (Kind.AND, Kind.OR, Kind.NOT) or (
         term.kind is Kind.OPERATOR and term.core in ("=", "<", ">", "<=", ">=", "<>")
     )

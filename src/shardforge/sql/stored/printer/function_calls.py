@@ -106,7 +106,7 @@ def _name_and_arguments(p: Printer, node: Node, found: FunctionCandidate) -> tup
 
 
 def _cast_or_field(p: Printer, node: Node) -> Term:
-    """`type(value)` and `field(row)`."""
+    """Print a call that resolved to no function: a cast written `type(value)`, or a field written `field(row)`."""
     names, [arg] = strings(node["funcname"]), node["args"]
     source, made = p.value(arg), p.value({"FuncCall": node})
     term = p.hidden(arg)
@@ -177,7 +177,11 @@ def _grouping(p: Printer, node: Node) -> Term:
 
 
 def key_text(p: Printer, term: Term, type_oid: int) -> str:
-    """A key of ORDER BY, GROUP BY or a similar clause. It must not parse as a position, or as CUBE or ROLLUP."""
+    """Print a key of ORDER BY, GROUP BY or a similar clause.
+
+    A bare constant gets a cast so that it does not parse as a column position, and a call gets parentheses so that it
+    does not parse as CUBE or ROLLUP.
+    """
     if term.kind is Kind.CONSTANT and term.text == term.core:
         return f"{term.text}::{p.reader.type_name(type_oid)}"
     if term.kind in (Kind.CONSTANT, Kind.COLUMN, Kind.WHOLE_ROW):

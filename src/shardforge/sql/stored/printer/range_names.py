@@ -178,14 +178,15 @@ class RangeNames:
             return
         taken = set(entry.columns)
         known = [bool(column.name) for column in entry.bound]
-        for place in sorted(range(len(known)), key=lambda place: not known[place]):  # rename newer columns on a clash
+        # On a clash, rename the column added later.
+        for place in sorted(range(len(known)), key=lambda place: not known[place]):
             if not entry.columns[place]:
                 wanted = entry.given[place] or entry.own[place]
                 entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
                 taken.add(entry.columns[place])
 
     def entry_of(self, node: Node) -> Entry:
-        """The entry of a node in FROM, without its wrapper."""
+        """The entry for a node of a FROM clause. `node` is the inner dict, without the wrapper that names its type."""
         return self._entries[id(self._meanings.items[id(node)])]
 
     def row(self, referent: Referent) -> str:

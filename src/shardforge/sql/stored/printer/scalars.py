@@ -170,7 +170,7 @@ def _selected(p: Printer, arg: Node, steps: Sequence[Node]) -> tuple[Term, tree.
 
 
 def _typed_bounds(p: Printer, indices: Node) -> Node:
-    """Subscripts with NULL for their bounds, because only the result type is needed."""
+    """Copy a subscript with its bounds replaced by NULL, for binding it when only the result type is needed."""
     null = {"A_Const": {"isnull": True}}
     return {key: null if key in ("lidx", "uidx") else value for key, value in indices.items()}
 
@@ -189,7 +189,7 @@ def subscripts(p: Printer, steps: Sequence[Node]) -> str:
 
 
 class Member(NamedTuple):
-    """A value in such a list: either a written `node`, or a `term` from the expansion of a star."""
+    """An entry of a select list, ROW or VALUES: either a `node` as written, or a `term` that a star expanded to."""
 
     value: tree.Expression
     node: Node | None = None
@@ -284,7 +284,7 @@ def _alternatives(p: Printer, nodes: Sequence[Node]) -> list[str]:
 def _coalesce(p: Printer, node: Node) -> Term:
     if len(node["args"]) == 1 and p.writer_scope.shared.definition.is_expression:
         only = p.term(node["args"][0])
-        if only.kind is Kind.WHOLE_ROW:  # the COALESCE only keeps a ROW from expanding it
+        if only.kind is Kind.WHOLE_ROW:  # the COALESCE was added only to keep `t.*` from expanding in a ROW
             return only
     return Term(f"COALESCE({', '.join(_alternatives(p, node['args']))})", Kind.CLOSED)
 

@@ -25,7 +25,7 @@ from shardforge.sql.stored.printer.state import BREAK, HALF_STEP, STEP, Printer
 from shardforge.sql.stored.printer.terms import Kind, Term
 
 VALUES_NAME: Final = "*VALUES*"
-"""PostgreSQL's name for the rows of a VALUES that needs one."""
+"""PostgreSQL's name for a VALUES list that is used as a FROM item without an alias."""
 _OWN_CLAUSES: Final = ("withClause", "sortClause", "limitCount", "limitOffset", "lockingClause")
 _STRENGTHS: Final = {
     "LCS_FORKEYSHARE": "KEY SHARE",
@@ -52,7 +52,7 @@ def query_text(
     `named` is true if its column names matter. `names` overrides those names. `rows` lists names that its FROM items
     must not use.
     """
-    from shardforge.sql.stored.printer.changes import change_text  # circular: each kind can contain the other
+    from shardforge.sql.stored.printer.changes import change_text  # circular: queries and DML contain each other
 
     ((kind, node),) = wrapped.items()
     if kind != "SelectStmt":
@@ -148,7 +148,7 @@ def values_text(p: Printer, lists: Sequence[Node]) -> str:
 
 
 def _renamed_values(node: Node) -> Node | None:
-    """Unwrap the VALUES of a view with named columns, which release 0.5.0 stored as a subquery. Otherwise None."""
+    """If `node` is a view's VALUES that release 0.5.0 wrapped in a subquery to name its columns, return the VALUES."""
     inner = node.get("fromClause", [{}])[0].get("RangeSubselect", {})
     alias, values = inner.get("alias", {}), inner.get("subquery", {}).get("SelectStmt", {})
     if alias.get("aliasname") != VALUES_NAME or "valuesLists" not in values or len(node["fromClause"]) > 1:

@@ -1,6 +1,8 @@
 """Defines the printer's state, and the steps that all constructs share: dispatch, casts, parentheses and line breaks.
 
-Each module of the package registers the expression nodes that it prints. They call one another through `Printer.term`.
+A `Printer` turns the parse tree of one stored definition, such as a view, back into SQL. Each module of the package
+registers the expression nodes that it prints, with `@prints`. These handlers print their operands through
+`Printer.term`, or through `shown` and `hidden`, which respectively write out and omit an implicit cast.
 
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_coercion_expr, get_const_expr, appendContextKeyword).
 """
@@ -99,7 +101,7 @@ class Printer:
         self.meanings = env.meanings
         self.ranges = RangeNames(self.meanings)
         self.writer_scope = Scope(Shared(replace(env, meanings=None)))
-        """Resolves names as the definition does."""
+        """Resolves names as they were resolved when the definition was created."""
         self.writer_scope.shared.silent = int(stored)
         self.writer_scope.shared.definition = definition
         self.writer_scope.shared.shapes = self.meanings.shapes

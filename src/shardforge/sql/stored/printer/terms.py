@@ -1,5 +1,8 @@
 """Defines a printed expression (`Term`), and the rules for when it needs parentheses.
 
+A `Term` is SQL text together with the kind of its outermost construct. In the pretty style, the enclosing expression
+uses that kind to omit redundant parentheses: `a * b` needs none inside `+`, but `a + b` needs them inside `*`.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (isSimpleNode).
 """
 
