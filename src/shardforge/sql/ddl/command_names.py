@@ -1,4 +1,4 @@
-"""Derives the command name of a statement, for error messages and the audit log. PURE.
+"""Derives the command name of a statement, such as "ALTER TABLE", for errors and the audit log. PURE.
 
 Source: PostgreSQL 15, CreateCommandTag (src/backend/tcop/utility.c).
 """

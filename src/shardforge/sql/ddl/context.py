@@ -85,7 +85,7 @@ class Ddl:
         self.transaction = ctx.transaction
         self.store = ctx.store
         self.inside: tuple[str, ...] = ()
-        """The schema whose elements CREATE SCHEMA is creating. It is searched first."""
+        """The schema that CREATE SCHEMA is filling with its nested statements. It is searched first."""
         self.former: dict[int, Descriptor | None] = {}
         """The descriptors of changed objects as they were before the statement, by oid."""
         self.restarts_identity = False
@@ -181,7 +181,7 @@ class Ddl:
 
     @property
     def alone(self) -> bool:
-        """Whether the statement is the first work of an implicit READ COMMITTED transaction."""
+        """Whether this is an implicit READ COMMITTED transaction that holds no lock and has written nothing."""
         begun = self.ctx.in_block or self.ctx.lock_owner.held or self.transaction.has_written
         return not begun and self.transaction.isolation is Isolation.READ_COMMITTED
 
@@ -224,7 +224,7 @@ class Ddl:
         return locked
 
     async def _take_turn(self, table: Table | View | Sequence, *, nowait: bool) -> None:
-        """Wait for other DDL that runs under SHARE. Call this before taking SHARE, which would block that DDL."""
+        """Queue behind other DDL that runs under SHARE. Taking SHARE first would block that DDL's lock upgrade."""
         await self.store.locks.acquire(
             self.ctx.lock_owner,
             builders_key(table.id),
@@ -381,7 +381,7 @@ class Ddl:
             if lock.key in taken and lock.value is not None:
                 holder = codec.decode_int(lock.value)
                 if not any(change.id == holder for change in changes):
-                    await self.store.catch_up()  # the client may use the existing object next
+                    await self.store.catch_up()  # refresh the catalog: the client may use the existing object next
                     raise already_exists(taken[lock.key])
         for key in keys:
             value = writes[key]
@@ -396,7 +396,7 @@ class Ddl:
         self.ctx.audit_changes(former, changed, ((one, self.current(one, former)) for one in changes))
 
     async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
-        """Add changes for extensions that lose a member, and for the extension whose script is running."""
+        """Update the member lists of extensions: remove dropped objects, add those that an install script creates."""
         steps = [(self.current(one), one.descriptor) for one in changes if one.database_id == self.database_id]
         gone = {oid for old, new in steps for oid in members.objects_in(old).keys() - members.objects_in(new).keys()}
         for known in list(self.catalog.extensions) if gone or self.ctx.installing else ():

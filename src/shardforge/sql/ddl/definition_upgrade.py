@@ -5,8 +5,9 @@ names in the text refer to (docs/internals/definitions.md#earlier-releases). A h
 contains the definition.
 
 A background job finds old definitions with `unconverted` and adds their bindings with `convert`. Until then they are
-resolved by name, so a rename could change their meaning. Every DDL statement therefore ends by calling `keep_meanings`,
-which converts the affected definitions against the catalog as it was before the statement.
+resolved by name, so a rename could change their meaning: if tables `a` and `b` swap names, an old view over `a` would
+read the other table. Every DDL statement therefore ends by calling `keep_meanings`, which converts the affected
+definitions against the catalog as it was before the statement.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> l
 
 
 async def convert(ddl: Ddl, holder: Holder) -> list[str]:
-    """Convert an object's definitions. Any that no longer bind stay unchanged; their descriptions are returned."""
+    """Add bindings to an object's definitions. Returns descriptions of those left unchanged as unbindable."""
     return await _Conversion(ddl, None).store(holder)
 
 
@@ -237,7 +238,7 @@ class _Conversion:
             return text
 
     def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
-        """Rewrite a verbatim WHEN into the format of release 0.6.0, if the cluster cannot store bindings yet."""
+        """Convert a trigger's verbatim WHEN text to the 0.6.0 format, if the cluster cannot store bindings yet."""
         if (
             self._before is not None
             or stores_bindings(self._ddl)
@@ -267,9 +268,9 @@ def _path(
 ) -> tuple[str, ...]:
     """Choose a search path for an old definition that used to be resolved with each caller's path.
 
-    A routine's own search_path setting comes first. It is followed by the schemas of the sequences, functions and
-    extensions that the definition referenced when it was created, the object's own schema, the schemas of its tables,
-    and the database's default path.
+    The path lists, in order: a routine's own search_path setting; the schemas of the sequences, functions and
+    extensions that the definition referenced when it was created; the object's own schema; the schemas of the tables
+    that it referenced; and the database's default path.
     """
     own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
     usual = catalog.database.settings.get(0, {}).get("search_path", "public")

@@ -172,10 +172,14 @@ async def _run(ddl: Ddl, statement: Node) -> str:
 
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
-    """Execute a DDL statement in the session's transaction and return its command tag. For `text`, see `Ddl`."""
+    """Execute a DDL statement in the session's transaction and return its command tag.
+
+    `text` is the statement's SQL text, used to compute error positions.
+    """
     yield_point()  # a script may have many statements, and each copies the catalog's lookup tables
     if "LockStmt" not in node and "CheckPointStmt" not in node and ctx.store.peers.others:
-        # DDL may depend on objects that it does not lock, such as other sessions' temporary tables.
+        # Fetch catalog changes from other processes: DDL may depend on objects that it does not lock, such as other
+        # sessions' temporary tables.
         await ctx.store.catch_up()
     return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
 

@@ -1,8 +1,10 @@
-"""Binds and validates the expressions in definitions, and produces their stored text.
+"""Binds and validates the expressions in table and domain definitions, and produces their stored text.
 
 This covers defaults, CHECK constraints, generated columns, index keys and similar expressions. Each is bound against
-its table and checked against the restrictions of its clause. The stored text includes bindings (the objects that its
-names refer to) once the cluster version allows it.
+its table and checked against the restrictions of its clause. For example, an index expression must be immutable.
+
+There are two stored forms. The current form includes bindings, which record the objects that its names refer to. Until
+all nodes can read that form (`stores_bindings`), the bare SQL text of release 0.6.0 is stored (`former_text`).
 
 Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint), src/backend/parser/parse_expr.c.
 """
@@ -163,7 +165,8 @@ class _Bound:
     def text(self, *, whole_rows: bool = False) -> str:
         """Return the stored form.
 
-        `whole_rows` is true in clauses where release 0.6.0 lets a whole-row reference track changes to the columns.
+        `whole_rows` affects only the form of release 0.6.0. If it is set, a whole-row reference follows later changes
+        to the table's columns.
         """
         source = self._source
         if isinstance(source, str) and has_bindings(source):
@@ -200,8 +203,9 @@ def predicate(ddl: Ddl, table: Table, node: Node | str) -> str:
 def partition_key(ddl: Ddl, table: Table, text: str) -> str:
     """Convert an index expression to a partition key.
 
-    A whole-row reference is expanded to the current columns, because later column changes must not move rows between
-    partitions. Raises: 0A000 if the row is passed to a function that could notice that its fields lost their names.
+    A whole-row reference is expanded to a ROW of the current columns, because later column changes must not move rows
+    between partitions. The fields of that ROW lose their names, which a user-defined or extension function could
+    notice, so passing the whole row to such a function raises 0A000.
     """
     if not has_whole_row(text):
         return text
@@ -278,7 +282,7 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
         check_virtual_type(column)
     if generated_from(ddl, table, column):
         raise _nested_generation(column)
-    if stored.is_untyped(node):  # it takes the column's type
+    if stored.is_untyped(node):  # an untyped literal takes the column's type
         return _value(ddl, table, column, node)
     bound = _Bound(ddl, table, node, "generated", column.type_oid if stores_bindings(ddl) else 0)
     expression = bound.expression
@@ -321,7 +325,7 @@ def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
         # The column's interval fields determine the literal's meaning: '1' is one hour in an `interval hour`.
         node = {"TypeCast": {"arg": node, "typeName": parse_type_name(format_type(INTERVAL, column.typmod))}}
     new = stored.NewExpression(node, ExpressionContext(None, column.type_oid))
-    bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
+    bare = replace(column, not_null=False, typmod=-1)  # a length limit is enforced when a row is stored
     coerced = bind_default(new.node, bare, environment(ddl, keep_conversions=True))
     if columns_of(coerced):
         raise QueryError("cannot use column reference in DEFAULT expression", "0A000")

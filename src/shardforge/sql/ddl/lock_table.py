@@ -65,7 +65,10 @@ class _Locking:
             access.require(found, _rights(self._mode))
 
     async def _lock_parts(self, found: Table | View, *, below: bool) -> None:
-        """Lock a view's sources or, with `below`, a table's descendants. Descendants need no privileges."""
+        """Lock the relations that a view reads or, with `below`, a table's descendants.
+
+        Privileges are not checked on descendants.
+        """
         ddl = self._ddl
         now = ddl.catalog.relation_by_id(found.id)
         if isinstance(now, View) and now.id not in self._views:

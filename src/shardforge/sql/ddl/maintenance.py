@@ -119,7 +119,7 @@ def _check_options(options: list[Node], given: set[str]) -> None:
 
 
 async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool) -> Table | None:
-    """Lock a table. Returns None if it was dropped, or if it is already locked and `skips` is set."""
+    """Lock a table. Returns None if it was dropped, or if `skips` is set and the lock is not available at once."""
     try:
         return await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, nowait=skips)
     except OutdatedError as error:

@@ -231,7 +231,7 @@ async def schema_or_temporary(ddl: Ddl, schema_name: str | None, name: str) -> S
 
 async def temporary_schema(ddl: Ddl) -> Schema:
     """Return the session's temporary schema, creating it on first use."""
-    if ddl.ctx.restricted:  # the new object could shadow another one for the session's user
+    if ddl.ctx.restricted:  # it could shadow a table that the session's user relies on
         raise QueryError("cannot create temporary table within security-restricted operation", "42501")
     name = f"{TEMPORARY_PREFIX}{ddl.ctx.session_id}"
     schema = ddl.catalog.schema_by_name(name)

@@ -70,9 +70,9 @@ def may_change(held: dict[int, int], key: int) -> bool:
 
 
 def lock_key(kind: str, oid: int, database: int) -> int:
-    """An object's lock key: its oid.
+    """An object's lock key, which is normally its oid.
 
-    Built-in schemas have the same oid in every database, so theirs adds `database`.
+    Built-in schemas have the same oid in every database, so their keys also include `database`.
     """
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
@@ -91,7 +91,7 @@ def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]
 
 
 def _operators(descriptor: Descriptor | None) -> set[tuple[int, int]]:
-    """The user-defined operators in an object's expressions, as (candidate function, operator) pairs."""
+    """The user-defined operators in an object's expressions, each paired with every function that may implement it."""
     texts = all_expressions_of(descriptor)
     return {pair for text in texts for pair in product(functions_of_operators(text), operators_named(text))}
 

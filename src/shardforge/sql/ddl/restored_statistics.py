@@ -37,7 +37,7 @@ from shardforge.sql.types.registry import format_type, input_function
 type Typed = Sequence[tuple[int, Any]]
 """The arguments of a call as (type, value). Names and values alternate."""
 
-_REALS: Final = 1021
+_REALS: Final = 1021  # the oid of real[]
 _PLACE: Final = {"schemaname": oids.TEXT, "relname": oids.TEXT}
 _OF_RELATION: Final = _PLACE | {
     "reltuples": oids.FLOAT4,
@@ -143,7 +143,7 @@ async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
         _with_lists(call, column, found),
         null_share=call.given.get("null_frac", found.null_share),
         width=call.given.get("avg_width", found.width),
-        distinct=-distinct * old.rows if distinct < 0 else distinct,
+        distinct=-distinct * old.rows if distinct < 0 else distinct,  # negative means a fraction of the rows
     )
     await store_statistics(ddl, table, replace(old, columns=old.columns | {column.id: found}))
     return call.whole

@@ -159,6 +159,7 @@ async def restarted(ddl: Ddl, sequence: Sequence, position: codec.Position | Non
     await ddl.transaction.lock([old_key], LockStrength.UPDATE, WaitPolicy.BLOCK)
     ddl.transaction.delete(old_key)
     if position is not None:
-        # Commit the row separately. nextval() reserves values in its own transaction, which would block on ours.
+        # Commit the row separately: nextval() reserves values in a transaction of its own, which would block on an
+        # uncommitted row.
         await ddl.store.sequences.place(new_id, position)
     return replace(sequence, storage_id=new_id)

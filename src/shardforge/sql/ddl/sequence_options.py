@@ -15,7 +15,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.parse.options import options_by_name
 
-LIMITS: Final = {21: 2**15, 23: 2**31, 20: 2**63}
+LIMITS: Final = {21: 2**15, 23: 2**31, 20: 2**63}  # by type oid; a type's values are -limit to limit - 1
 _TYPE_NAMES: Final = {21: "smallint", 23: "integer", 20: "bigint"}
 
 

@@ -1,5 +1,8 @@
 """Implements ALTER ROLE ... SET and ALTER DATABASE ... SET, which store default settings for new sessions.
 
+A database stores its settings by role oid, where 0 means all roles. One setting, `VERSION_SETTING`, selects the
+PostgreSQL version that the database emulates. Changing it is refused if that would break a view.
+
 Source: PostgreSQL 15, src/backend/catalog/pg_db_role_setting.c.
 """
 
@@ -60,7 +63,7 @@ async def alter_database_settings(ddl: Ddl, node: Node) -> str:
 
 
 def settings_from(template: Database) -> dict[int, dict[str, str]]:
-    """Return a new database's initial settings: only the PostgreSQL version, which the template's views rely on."""
+    """Return a new database's settings. Only the PostgreSQL version is inherited: copied views rely on it."""
     version = template.settings.get(0, {}).get(VERSION_SETTING)
     return {} if version is None else {0: {VERSION_SETTING: version}}
 

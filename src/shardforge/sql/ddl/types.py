@@ -25,7 +25,7 @@ from shardforge.sql.types.registry import (
     typmod_in,
 )
 
-SERIALS: Final = {
+SERIALS: Final = {  # maps each serial type to the oid of its integer type
     "serial": 23,
     "serial4": 23,
     "bigserial": 20,

@@ -5,6 +5,7 @@
 `rewrite` copies a table into new storage, `row_conversion` maps each old row to its new form, and `catchup` applies the
 changes that commit during the copy. `writer` writes the new keys.
 
-Invariant: keys that are committed before the statement itself are covered by a cleanup marker, a catalog row that
-schedules them for deletion. The statement's commit deletes the marker, so the keys are removed only if it fails.
+New keys are usually committed in separate batches, before the DDL statement's own transaction commits. Invariant: those
+keys are covered by a cleanup marker, a catalog row that schedules them for deletion. The statement's commit deletes the
+marker, so the keys are removed only if the statement fails.
 """

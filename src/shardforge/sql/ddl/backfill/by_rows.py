@@ -158,7 +158,7 @@ def index_builder(ddl: Ddl, table: Table) -> Viewer:
 
 
 def entries_of(table: Table, index: Index) -> codec.Dropped:
-    """Build a cleanup marker that schedules one index's entries for deletion.
+    """Build a cleanup marker (a catalog row) that schedules one index's entries for deletion.
 
     The marker excludes the guard keys, which writers lock to serialize their checks of a deferrable or exclusion
     constraint (see `deferrable_keys`).
@@ -246,9 +246,10 @@ async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> No
 
 
 async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
-    """Run `test` on every row that may violate a rule.
+    """Run `test` on every row that may violate a constraint, which `rule` describes for worker processes.
 
-    For a small table, these are all rows. For a large table, workers scan the rows and pass on the suspect ones.
+    For a small table, every row is tested. For a large table, workers scan the rows, and only those that they cannot
+    prove valid are tested.
     """
     tested, is_chosen = 0, False
     # Test this many rows before considering workers, because estimating the table's size costs about as much.

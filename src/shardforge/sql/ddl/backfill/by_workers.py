@@ -50,7 +50,7 @@ TERMS_A_ROW: Final = 10
 ROWS_A_WORKER: Final = limits.declare(__name__, "ROWS_A_WORKER", 200_000, small=10)
 """One worker is used per this many rows, subject to availability."""
 FETCH_BYTES: Final = limits.declare(__name__, "FETCH_BYTES", 32 << 20, small=1000)
-"""Bytes that one run of a concurrent build fetches from other nodes. The next run reads at a later timestamp."""
+"""Bytes that a concurrent index build fetches from other nodes before it moves to a later read timestamp."""
 
 
 class Source(NamedTuple):
@@ -86,7 +86,8 @@ async def source_of(
         chooser.choose(kind, exact=False)
         return None
     timestamp = await (coordinator.oracle.next() if reading is None else reading.read_timestamp())
-    # Close the timestamp in the table's shards and wait for that, so that the size estimate includes large commits.
+    # Close the timestamp in the table's shards, so that nothing more can commit at or below it. Wait for that, so that
+    # the size estimate includes large commits.
     await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     least, spare = chooser.threshold(kind), 1 if ddl.ctx.workers is None else ddl.ctx.workers.spare
     rows = await rows_in(ddl, table, least=least, enough=max(least, ROWS_A_WORKER * spare))
@@ -152,7 +153,10 @@ async def _drive(
     *,
     one_run: bool = False,
 ) -> bytes:
-    """Run a worker over the rows in ascending `spans` and pass its output to `adder`. Returns the resume key."""
+    """Run a worker over the rows in ascending `spans` and pass its output to `adder`. Returns the resume key.
+
+    `questions` evaluates the expressions that the worker cannot. With `one_run`, the worker stops after one batch.
+    """
     work, table, timestamp = adder.work, source.table, source.timestamp
     fetch_bytes = FETCH_BYTES if one_run else INFINITY
     copies = await engine_copies(ddl.store.coordinator, table, spans, timestamp, work, fetch_bytes)
@@ -177,7 +181,10 @@ async def _drive_all(
     *,
     alone: bool,
 ) -> int:
-    """Run all parts concurrently and return the number of keys in the first index. Raises: DuplicateKeyError."""
+    """Run one worker per part of the table, or just one if `alone`. Raises: DuplicateKeyError.
+
+    Returns the number of keys produced for the first index.
+    """
     parts = parts_of(ddl, source, alone=alone or questions.may_wait)
     async with AsyncExitStack() as stack:
         adders = [Adder(await stack.enter_async_context(await source.workers.take()), ingest) for _ in parts]
@@ -215,7 +222,7 @@ async def copy_by_files(
             ddl, source, WorkerEvaluator(ddl, new, indexes), writer.ingest, progress, alone=numbered
         )
     except _UnfitRowError:
-        return False  # the statement will fail, and its cleanup marker covers what was written
+        return False  # the fallback will fail the statement, and the cleanup marker covers what was written
     if numbered:
         await ddl.store.row_numbers.continue_rowids_after(new.storage_id, rows)
     return True
@@ -241,9 +248,10 @@ async def _distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | Non
 async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -> bool:
     """Use workers to backfill an index while other transactions write to the table and the index.
 
-    The work is split into runs. Each run reads the rows at one timestamp and ingests their entries at that same
-    timestamp, so later writes supersede them. A run in progress blocks readers that consume changes in timestamp order.
-    Workers are therefore not used if the index calls a user-defined function, which might block.
+    The work is split into runs. Each run reads a batch of rows at one timestamp and ingests their entries at that same
+    timestamp, so later writes supersede them. A run in progress blocks readers that consume changes in timestamp order,
+    so it must finish promptly. Workers are therefore not used if the index calls a user-defined function, which might
+    block.
 
     Returns False if the caller must fall back to the row-by-row path.
     """
@@ -286,10 +294,10 @@ async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
 
 
 async def _all_have_entries(ddl: Ddl, source: Source, index: Index) -> bool:
-    """Whether a concurrently built unique index has an entry for every row. Rows with equal keys share an entry.
+    """Whether a concurrently built unique index has one entry per row.
 
-    First waits for the current writers, because a writer may have checked a key before that key was backfilled and not
-    have committed yet.
+    Rows with equal keys share an entry, so a missing entry reveals a duplicate. The count first waits for the current
+    writers, because an uncommitted writer may have checked a key before that key was backfilled.
     """
     table = source.table
     await ddl.outlast_writers(table)

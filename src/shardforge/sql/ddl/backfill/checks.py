@@ -35,10 +35,10 @@ from shardforge.txn.coordinator import Transaction
 
 Rule = Holds | Belongs | Referenced
 type Test = Callable[[Sequence[Row]], Awaitable[None]]
-"""Raises the error for the first row that violates a rule. It reads only the columns that the rule uses."""
+"""A callback that raises the error for the first violating row. It reads only the columns that the rule uses."""
 
 TARGET_ROWS_MIN: Final = limits.declare(__name__, "TARGET_ROWS_MIN", 500, small=1)
-"""Below this size, the node looks up a referenced table's keys faster than a worker can get a copy of it."""
+"""If a referenced table has fewer rows, looking up its keys in this process is faster than copying it to a worker."""
 _INTEGERS: Final = frozenset(("int2", "int4", "int8"))
 
 

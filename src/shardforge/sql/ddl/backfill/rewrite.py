@@ -1,7 +1,7 @@
 """Rewrites all rows of a table into new storage, either under an exclusive lock or online.
 
-An online rewrite runs while clients write to the table:
-
+ALTER TABLE needs a rewrite when stored rows must change, for example for a new column type or primary key. An online
+rewrite runs while clients write to the table:
 1. Under a lock that excludes only other DDL, copy a snapshot of the rows.
 2. Apply the changes committed since the snapshot (`catchup`). Repeat until a round finds only a few.
 3. Take the exclusive lock, apply the last changes, and point the table's descriptor to the new storage.
@@ -34,6 +34,7 @@ ROWS_UNDER_THE_LOCK: Final = limits.declare(__name__, "ROWS_UNDER_THE_LOCK", 100
 BATCH_BESIDE_WRITERS: Final = limits.declare(__name__, "BATCH_BESIDE_WRITERS", 500, small=3)
 """Rows and index entries per commit of an online rewrite. Each such batch blocks the event loop."""
 LAST_ROUND_CHANGES: Final = limits.declare(__name__, "LAST_ROUND_CHANGES", 200, small=2)
+"""Once a catch-up round applies at most this many changes, the exclusive lock is taken."""
 ROUNDS_MAX: Final = 20
 """Limit on catch-up rounds, in case writers produce changes as fast as they are applied."""
 
@@ -84,9 +85,10 @@ async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Ev
 
 
 async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
-    """Wait for foreign key checks that have locked rows of a partition: row locks do not move to new storage.
+    """Wait for transactions whose foreign key checks have locked rows of this partition.
 
-    Those checks take a table lock on the referenced ancestor, not on its partitions.
+    Row locks do not move to the new storage. The partition's own table lock does not exclude those transactions,
+    because they lock the referenced ancestor instead.
     """
     if table.bound is not None:
         above = ddl.existing_table(table.bound.parent)

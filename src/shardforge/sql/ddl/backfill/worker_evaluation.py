@@ -1,8 +1,8 @@
 """Evaluates index expressions and predicates on behalf of the worker processes that build an index.
 
-The node sends each worker the formulas to compute. A worker sends back the rows that it cannot evaluate
-(`sql.bulk.evaluation`); these requests are called questions. User-defined functions therefore run in the session, and
-errors are raised there.
+The node sends each worker the expressions to compute, serialized as a `Formula`. If a worker cannot evaluate them for
+some rows (`sql.bulk.evaluation`), it sends those rows back in a request, called a question, and this module replies
+with the values. User-defined functions therefore run in the session, and errors are raised there.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ class BulkWriter:
             self._marker_key = await self._place_marker()
 
     async def ingest(self, work: Work, spans: Sequence[Bounds]) -> None:
-        """Ingest a worker's sorted run, covered by the cleanup marker."""
+        """Ingest the sorted files that a worker writes for `spans`, after committing the cleanup marker."""
         await self.begin()
         await ingest(self._ddl.store.coordinator, work.blocking, spans, work.write)
 

@@ -1,9 +1,11 @@
-"""Expands a DROP's plan with all objects that depend on the ones being dropped.
+"""Finds all objects that depend on the ones that a DROP removes.
 
-A plan starts with the objects that the statement names, and `expand` follows dependencies to everything else that would
-break. Objects that are dropped automatically with their owner (indexes, owned sequences, constraints on a dropped
-column) are not reported. All others are listed in the DETAIL of error 2BP01 under RESTRICT, or in a notice under
-CASCADE. Throughout, `because` describes the object that is depended on, for those messages.
+A `DropPlan` is the set of objects to remove. It starts with the objects that the statement names, and `expand` follows
+dependencies to everything else that would break: a view on the table, a function that returns that view's rows, and so
+on. Objects that are dropped automatically with their owner (indexes, owned sequences, constraints on a dropped column)
+are not reported. All others are listed in the DETAIL of error 2BP01 under RESTRICT, or in a notice under CASCADE.
+
+Throughout, `because` describes the object that is depended on, such as "table t" in "view v depends on table t".
 
 Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletions, reportDependentObjects).
 """
@@ -258,9 +260,9 @@ class Dependents:
             self._of_relation(child)
 
     def _wholes(self, table: Table) -> Iterator[Table]:
-        """Yield the table and its surviving partitioned ancestors.
+        """Yield the table and those of its partitioned ancestors that are not being dropped.
 
-        A foreign key to an ancestor references the table.
+        A foreign key that references an ancestor also depends on this table.
         """
         found: Table | None = table
         while found is not None:
@@ -427,7 +429,11 @@ class Dependents:
         self._users_of_type(own, users, because)
 
     def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
-        """Add the dependents of a type. `own` has the oids of the type and its multirange; `users` use the type."""
+        """Add the dependents of a type.
+
+        `own` holds the oid of the type, and of its multirange if it has one. Each array type has the following oid.
+        `users` are the relations that use the type.
+        """
         used = own[0]
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
@@ -501,7 +507,7 @@ class Dependents:
                 self._index(table, index, because)
 
     def _column(self, table: Table, column: Column, because: str) -> None:
-        if is_in_key(self._ddl, table, column):  # the table cannot exist without its key
+        if is_in_key(self._ddl, table, column):  # the table cannot exist without a key column
             self._add(table, because)
         elif (table.id, column.id) not in self._plan.columns and table.id not in self._plan.relations:
             self._plan.columns[table.id, column.id] = (table, column)

@@ -60,6 +60,6 @@ def describe_operator(catalog: CatalogSnapshot, operator: Operator, search_path:
 
 
 def _parameter_type(ddl: Ddl, parameter: Parameter) -> str:
-    if domain := ddl.catalog.domain_by_id(parameter.domain & ~1):
+    if domain := ddl.catalog.domain_by_id(parameter.domain & ~1):  # an odd oid is the domain's array type
         return user_type_name(domain, ddl.catalog, ddl.search_path) + "[]" * (parameter.domain % 2)
     return row.name if (row := ddl.catalog.row_type(parameter.type_oid)) else format_type(parameter.type_oid)

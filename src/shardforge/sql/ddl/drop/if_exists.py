@@ -1,5 +1,7 @@
 """Handles DROP of objects that cannot exist, because their kind is unsupported or their schema is missing.
 
+For example, foreign tables cannot be created, but DROP FOREIGN TABLE IF EXISTS succeeds with PostgreSQL's notice.
+
 Source: PostgreSQL 15, src/backend/commands/dropcmds.c (does_not_exist_skipping).
 """
 

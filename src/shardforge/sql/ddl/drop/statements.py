@@ -250,7 +250,10 @@ async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> No
 
 
 async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
-    """Drop the dependents of `plan.parts`. The caller has checked privileges on the parts. Raises: 2BP01."""
+    """Drop the dependents of `plan.parts`: operators, constraints or attributes that the caller removes itself.
+
+    The caller has checked the privileges on those objects. Raises: 2BP01.
+    """
     users = DropPlan(parts=plan.parts)
     Dependents(ddl, users).expand()
     if plan.reports or users.reports or users.members:

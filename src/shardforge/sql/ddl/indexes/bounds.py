@@ -1,6 +1,7 @@
 """Re-encodes partition bounds from their SQL text after the collation library has changed.
 
-Like index entries, bounds are stored as encoded keys, which depend on the version of the library.
+Like index entries, bounds are stored as encoded sort keys. A new ICU version may produce different keys for the same
+text, so rows encoded with the new version cannot be compared with the old bounds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Rebuilds the indexes whose expressions changed meaning because of a DDL statement.
 
 An expression depends on the defaults of the function parameters that it omits, and on the columns of the row values
-that it builds. When these change, PostgreSQL keeps the old entries, which corrupts its index. Here, `dispatch` calls
-`refresh_indexes` at the end of every DDL statement to find such indexes and rebuild them.
+that it builds. For example, an index on `f(x)` holds wrong values once the default of `f`'s second parameter changes.
+PostgreSQL keeps the old entries, which corrupts its index. Here, `dispatch` calls `refresh_indexes` at the end of every
+DDL statement to find such indexes and rebuild them.
 """
 
 from __future__ import annotations
@@ -60,7 +61,10 @@ def _fields(row: RowType) -> list[tuple[str, int]]:
 
 
 async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
-    """Find the tables that call the routines, directly or via parameter defaults, and lock out index creation."""
+    """Find the tables whose expressions call the routines, directly or via parameter defaults.
+
+    The routines and the tables are locked, so that no index that calls the routines can be created concurrently.
+    """
     reached: set[int] = set()
     waiting = sorted(routines)
     while waiting:

@@ -49,7 +49,7 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 ROWS_A_BATCH: Final = limits.declare(__name__, "ROWS_A_BATCH", 200, small=3)
 """Rows per backfill transaction. Writers of these rows wait until it commits."""
 ATTEMPTS: Final = 100
-_AGAIN: Final = {"40001", "40P01"}
+_AGAIN: Final = {"40001", "40P01"}  # serialization failure and deadlock, after which a batch is retried
 BESIDE_WRITERS: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
 
 
@@ -137,7 +137,8 @@ async def _fill(ddl: Ddl, table: Table, index: Index, progress: IndexProgress) -
             keys = [key for key, _ in chunk]
             for start in range(0, len(keys), ROWS_A_BATCH):
                 batch = keys[start : start + ROWS_A_BATCH]
-                # Skip locked rows and handle them singly. A waiting batch would block the writers of all its rows.
+                # Skip locked rows at first, then wait for each in its own transaction. A batch that waited would block
+                # the writers of all the rows that it had already locked.
                 for busy in await _fill_batch(ddl, rows, entries, batch, WaitPolicy.SKIP):
                     await _fill_batch(ddl, rows, entries, [busy], WaitPolicy.BLOCK)
                 progress.rows += len(batch)

@@ -124,7 +124,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
 
 
 def check_kept(index: Index) -> None:
-    """Raise 0A000 unless the index's columns all fit an inverted index or all fit an ordered one."""
+    """Raise 0A000 unless the columns can all be stored in one inverted index, or all in one ordered index."""
     for part in index.columns:
         if not index.inverted:
             build.require_order(part.type_oid, index.method)
@@ -149,8 +149,9 @@ def index_part(
 ) -> IndexColumn:
     """Build an index column from an IndexElem.
 
-    With `may_cast`, a column with another type's operator class becomes a cast expression. `places_rows` means that the
-    column is part of a partition key, so its sort order determines which partition a row goes to.
+    With `may_cast`, a column whose operator class belongs to another type is indexed as a cast to that type.
+    `places_rows` means that the column is part of a partition key, so its sort order determines which partition a row
+    goes to.
     """
     descending = node.get("ordering") == "SORTBY_DESC"
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
@@ -186,7 +187,7 @@ def index_part(
     elif expression is not None and collatable(type_oid):
         own, below = collation_of_stored(expression, table, expressions.environment(ddl)), collation_below(table, part)
         default = ddl.catalog.database.text_order
-        # A field or a COLLATE clause may give the expression a different collation from that of its columns.
+        # A field selection or COLLATE clause may give the expression a collation other than that of its columns.
         if order_of(own, default) != order_of(below, default) and (places_rows or is_nondeterministic(own)):
             part = replace(part, collation=own or "default")
     if names:

@@ -1,10 +1,12 @@
 """Detects which ICU library produced a table's collation keys, and records it in the table's descriptor.
 
-A library is identified by a digest, which older descriptors lack. They have only the collation rule version, and that
-is ambiguous: ICU 72 and 73 share a version, yet their keys for `@` differ. So `record_libraries` tries every installed
-library with that version. A library matches an index if it reproduces exactly the stored entries from all rows.
-Sampling would miss a single row with a rare character, or the few entries that an earlier release wrote after the
-library had changed.
+An index on collated text stores ICU sort keys, and is only usable with a library that produces the same keys. A library
+is identified by a digest, which descriptors from earlier releases lack. They have only the collation rule version, and
+that is ambiguous: ICU 72 and 73 share a version, yet their keys for `@` differ.
+
+So `record_libraries` tries every installed library with that version. A library matches an index if it reproduces
+exactly the stored entries from all rows. Sampling would miss a single row with a rare character, or the few entries
+that an earlier release wrote after the library had changed.
 
 Rows and entries are read at one snapshot, so writers in other processes are not blocked.
 """
@@ -41,7 +43,7 @@ from shardforge.sql.types.collation.orders import digest_by, is_available, lacks
 from shardforge.txn.coordinator import Isolation, Transaction
 
 _BY_UNKNOWN: Final = ("0:und",)
-"""The `computed_by` of an index whose entries do not match the current library. No library has this version."""
+"""A library version that does not exist, recorded for an index whose entries do not match the current library."""
 
 
 async def record_libraries(ddl: Ddl, known: Table) -> Table:

@@ -2,11 +2,11 @@
 
 Writes always maintain a table's indexes, so REINDEX is needed only for an index that CREATE INDEX CONCURRENTLY left
 invalid, one suspected of corruption, or one whose keys were produced by a different ICU library. The primary index
-holds the rows themselves, so it is rewritten only if its key encoding would change. The same applies to partition
-bounds.
+holds the rows themselves, so it is rewritten only if its key encoding would change. Partition bounds are stored as
+encoded keys too, and are re-encoded under the same condition.
 
-With CONCURRENTLY, a second index (the twin) is built alongside the old one. The two then swap their entries, and the
-twin is dropped.
+With CONCURRENTLY, a second index (the twin) is built alongside the old one. The two then swap their index numbers, and
+with them their entries. Finally the twin, which now holds the old entries, is dropped.
 
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ExecReindex).
 """
@@ -129,7 +129,8 @@ def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iter
         if not concurrently and (has_older_bounds(table) or has_stale_key(ddl.catalog, table)):
             yield IndexId(table.id, table.indexes[0].id)
         for index in table.indexes if table.partitioning is None else ():
-            # Skip invalid indexes. Otherwise each failed attempt would double the number of leftover ones.
+            # Skip invalid indexes: a failed attempt leaves an invalid twin per index, so their number would keep
+            # doubling.
             if concurrently and index.state != "public":
                 name = f"{schema_of(ddl, table).name}.{index.name}"
                 ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')

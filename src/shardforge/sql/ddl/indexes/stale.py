@@ -51,7 +51,7 @@ def difference_test(ddl: Ddl, table: Table, column: Column) -> Callable[[Row], b
 async def recompute_columns(ddl: Ddl, known: Table) -> None:
     """Recompute stale generated columns, like SET EXPRESSION. Raises: class 23 for a constraint violation."""
     table = new = await ddl.lock(known, BESIDE_WRITERS)
-    await ddl.outlast_writers(table)  # later writers compute current results
+    await ddl.outlast_writers(table)  # writers that start later already compute the new results
     columns = stale_columns(ddl.catalog, table)
     for column in columns:
         new = replace_column(new, replace(column, semantics=new_semantics(ddl, table, column)))
@@ -86,7 +86,7 @@ async def fill_and_exchange(ddl: Ddl, index: IndexId, twin: IndexId) -> None:
     await complete(ddl, twin)
     found = await locked(ddl, twin)
     if found is not None and found[1].guarded:  # a deferrable or exclusion index accepts conflicting entries
-        await ddl.outlast_writers(found[0])  # writers may have run their checks before the backfill
+        await ddl.outlast_writers(found[0])  # they may have checked the twin before it was backfilled
         await (verify_exclusion if found[1].exclusion else verify_distinct)(ddl, *found)
     await exchange(ddl, index, twin)
 

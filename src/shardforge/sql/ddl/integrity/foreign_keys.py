@@ -1,6 +1,7 @@
-"""Checks a foreign key by sorting the keys of the referencing and the referenced rows together.
+"""Checks a foreign key for `cluster verify --constraints`, without relying on any index.
 
-All partitions of both tables share one sort, so each is read only once.
+The keys of the referenced rows and of the referencing rows are sorted together. A referencing key that does not follow
+an equal referenced key is an orphan. All partitions of both tables share one sort, so each is read only once.
 """
 
 from __future__ import annotations

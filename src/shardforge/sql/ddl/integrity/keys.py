@@ -1,4 +1,7 @@
-"""Checks the constraints that compare the rows of one table: primary keys, unique keys and exclusions."""
+"""Checks primary keys, unique keys and exclusion constraints for `cluster verify --constraints`.
+
+The indexes are not trusted. Keys are computed from the rows and sorted, which brings conflicting rows together.
+"""
 
 from __future__ import annotations
 
@@ -92,9 +95,11 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
 
 
 class _Sweep:
-    """Sweep-line order for an exclusion check, on the first column that is geometric or is a range under &&.
+    """Orders rows for an exclusion check, so that each row is compared with only a few others (a sweep line).
 
-    Without such a column, every row has to be compared with all others in its group.
+    Rows are sorted by the lower end of the first column that is geometric, or is a range compared with &&. An earlier
+    row that ends before the current one starts cannot conflict with any later row. Without such a column, every row has
+    to be compared with all rows that match it in the constraint's equality columns.
     """
 
     def __init__(self, index: Index, context: Any) -> None:

@@ -1,4 +1,7 @@
-"""Checks single-row constraints in one scan: NOT NULL, generated columns, CHECK, domains and partition bounds."""
+"""Checks a table's single-row constraints for `cluster verify --constraints`.
+
+One scan covers NOT NULL, generated columns, CHECK, domains and partition bounds. Each of these is called a rule here.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scans tables at the check's snapshot, and sorts the results in bounded memory to group equal keys."""
+"""Scans and sorts rows for `cluster verify --constraints`, in bounded memory, to bring equal keys together."""
 
 from __future__ import annotations
 

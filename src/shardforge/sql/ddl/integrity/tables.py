@@ -1,4 +1,4 @@
-"""Runs all checks of one table, at the snapshot of a REPEATABLE READ transaction."""
+"""Runs all checks of one table for `cluster verify --constraints`, at one REPEATABLE READ snapshot."""
 
 from __future__ import annotations
 

@@ -1,18 +1,21 @@
 """Rejects the commit of a transaction whose row changes logical decoding would report incorrectly.
 
-Row versions do not record which statement wrote them. The logical decoder therefore uses a single catalog snapshot for
-all of a transaction's changes to one table storage (the keys that hold a table's rows until TRUNCATE or a rewrite
-replaces them). This goes wrong if the transaction both changes rows and alters how they are published.
+The logical decoder reads changes from row versions, which do not record which statement wrote them. It therefore uses a
+single catalog snapshot for all of a transaction's changes to one table storage (the keys that hold a table's rows until
+TRUNCATE or a rewrite replaces them). This goes wrong if the transaction both changes rows and alters how they are
+published. For example, if it inserts a row and then changes the publication's row filter, the new filter would be
+applied to that row.
 
-After each DDL statement, `storages` adds events to the transaction's `History`. They record how each written table was
-published at the time of the write, which is called its `Route`. At commit, `check_history` checks one rule: every
-publication must send those changes exactly as it would have at that time, and must not send them if it did not include
-the table then.
+After each DDL statement, the module `storages` adds events to the transaction's `History`. They record how each written
+table was published at the time of the write, which is called its `Route`. At commit, `check_history` checks one rule:
+every publication must send those changes exactly as it would have at that time, and must not send them if it did not
+include the table then.
 
 There are two exemptions, which subscribers need in order to stay in sync. A table that the transaction created is sent
 in full. A partition that is detached and then reattached is treated as if it had never been detached.
 
-The journal mentioned below holds the changes that row versions cannot show (`catalog.replication.journal`).
+"The journal" below is `catalog.replication.journal`. Its entries tell the decoder what row versions cannot show, such
+as a TRUNCATE.
 """
 
 from __future__ import annotations
@@ -195,7 +198,7 @@ def _has_departed(name: str, events: Iterable[_Event], final: Route | None) -> b
 
 
 def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -> bool:
-    """Whether `old` and `new` send the same rows and values to the same table and columns."""
+    """Whether two ways of publishing a table send the same rows and values to the same table and columns."""
     if old.shown.id != new.shown.id or (set(old.publication.actions) ^ set(new.publication.actions)) - {"truncate"}:
         return False
     # Do not compare the row filters of the same entry, because RENAME COLUMN changes a filter's text.

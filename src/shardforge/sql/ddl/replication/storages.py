@@ -1,9 +1,10 @@
-"""Records in the replication journal how DDL changes the storages of published tables.
+"""Records how DDL replaces the storage of published tables, so that logical decoding can follow it.
 
 A storage is the set of keys that holds a table's rows; TRUNCATE, a rewrite or a bulk load replaces it. The logical
-decoder follows the storages that were published before a transaction, and sees only the catalogs before and after it.
-The intermediate storages and definitions are described by journal entries (`catalog.replication.journal`), which commit
-with the transaction.
+decoder reads the storages that were published before a transaction, and sees only the catalogs before and after it. If
+a transaction inserts rows, truncates the table and inserts more, the decoder needs more than that. The intermediate
+storages and definitions are therefore described by entries in the replication journal (`catalog.replication.journal`),
+which commit with the transaction.
 
 `note_storages` runs after each DDL statement and writes the entries for that statement. `finish_journal` runs just
 before the commit. It adds the catalog changes that those entries refer to, and rejects a transaction that cannot be
@@ -180,6 +181,6 @@ def _definitions(ddl: Ddl) -> Iterator[Definition]:
         if count > ddl.transaction.definitions_needed:
             return
         kind, database, oid, descriptor = change
-        if kind not in ("role", "subscription"):  # they contain passwords, and decoding does not need them
+        if kind not in ("role", "subscription"):  # may hold passwords, and decoding needs neither
             row = None if descriptor is None else codec.encode_row(database, descriptor, version)
             yield Definition(count, kind, database, oid, row)

@@ -99,7 +99,8 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         placed = {part.column_id for part in table.indexes[0].columns}
         is_numbered = new.indexes[0].id != table.indexes[0].id
         if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
-            # An online rewrite must recompute a row's new key to apply concurrent changes, which is impossible here.
+            # An online rewrite recomputes a row's new key to apply concurrent changes. That is impossible if the key is
+            # a newly allocated row number or comes from a volatile expression.
             await ddl.lock_exclusively(table)
         values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
         new = await rewrite_columns(ddl, table, new, values)
@@ -144,7 +145,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     collation = column_collation(ddl, node, type_oid, domain)
     changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
     check_not_member(ddl, table, (changed,))
-    if column.identity and type_oid not in (20, 21, 23):
+    if column.identity and type_oid not in (20, 21, 23):  # bigint, smallint, integer
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if column.virtual:
         expressions.check_virtual_type(changed)
@@ -215,7 +216,7 @@ def _same_values(old: Column, new: Column) -> bool:
     """Whether every value of the old type is valid in the new type and has the same encoding."""
     if new.domain not in (0, old.domain):
         return False
-    texts = {25, 1043}
+    texts = {25, 1043}  # text and varchar
     if old.type_oid in texts and new.type_oid in texts:
         return new.typmod < 0 or (old.type_oid == new.type_oid and 0 <= old.typmod <= new.typmod)
     return (old.type_oid, old.typmod) == (new.type_oid, new.typmod)
@@ -281,8 +282,8 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
         after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
     else:
         column_id, text, type_oid = expressions.index_key(ddl, new, retyped(ddl, old, new, before.expression))
-        # The expression is now a bare column because its cast is redundant. Keep it an expression, to match the
-        # entries.
+        # The cast has become redundant, which leaves a bare column. Store it as an expression anyway, so that the
+        # definition still matches the stored index entries.
         if column_id:
             text, _ = expressions.counted(ddl, new, parse_expression(quote_identifier(column_of(new, column_id).name)))
         after = replace(before, expression=text, type_oid=type_oid)

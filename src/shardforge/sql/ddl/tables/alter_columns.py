@@ -164,7 +164,7 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
     along = [] if command.get("only") else list(_dropped_along(ddl, table, name))
     if (table.id, column.id) in ddl.catalog.parts.owned_sequences:
-        # These columns are dropped next, so their defaults must not block dropping the sequence.
+        # The descendants' columns are dropped next, so their defaults must not block dropping the owned sequence.
         plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
     what = "desired object(s)" if along else what
     await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
@@ -222,7 +222,7 @@ async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     column = build.existing_column(table, command["name"])
     node = command["def"]["Constraint"]
     place = f'column "{column.name}" of relation "{table.name}"'
-    if column.type_oid not in (20, 21, 23):
+    if column.type_oid not in (20, 21, 23):  # bigint, smallint, integer
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if not column.not_null:
         raise QueryError(f"{place} must be declared NOT NULL before identity can be added", "55000")

@@ -33,7 +33,7 @@ _PLACING: Final = frozenset({"shard_key", "sharding"})
 
 
 def _check_shard_column(column: Column) -> None:
-    """Reject a shard key column by which rows could be stored but not looked up again. Raises: 42704, 0A000."""
+    """Reject a shard key column if rows stored under its values could not be found again. Raises: 42704, 0A000."""
     oid = column.type_oid
     build.require_order(oid)
     has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)

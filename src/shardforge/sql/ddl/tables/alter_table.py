@@ -104,7 +104,10 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
 _REWRITING: Final = frozenset(
     {"AT_AlterColumnType", "AT_AddColumn", "AT_AddConstraint", "AT_SetRelOptions", "AT_ResetRelOptions"}
 )
-"""Commands that may rewrite the table while writers continue. Otherwise they take the exclusive lock themselves."""
+"""Commands that may rewrite the table while writers continue.
+
+They can start under a weaker lock, and upgrade to the exclusive lock themselves when they need it.
+"""
 
 _CHANGING_VALUES: Final = ("AT_AlterColumnType", "AT_SetExpression")
 
@@ -133,10 +136,10 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     await check_commands(ddl, found, commands, only=only)
     tag = await _alter(ddl, node)
     if commands[0]["subtype"] in ("AT_AttachPartition", "AT_DetachPartition"):
-        return tag  # ATTACH and DETACH never have further commands, and other partitions need no lock
+        return tag  # ATTACH and DETACH are always the only command, and the other partitions need no lock
     now = ddl.catalog.table_by_id(found.id)
     if now is not None and now.partitioning is not None:
-        if only:  # partitions lose the parent's dropped keys, but do not get its new ones
+        if only:  # with ONLY, partitions lose the parent's dropped keys, but do not get its new keys
             await pass_on(ddl, replace(found, indexes=(*found.indexes, *now.indexes)))
         else:
             await _alter_partitions(ddl, found, now, node)

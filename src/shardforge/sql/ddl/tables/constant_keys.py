@@ -1,6 +1,7 @@
 """Detects partition key expressions that PostgreSQL folds to a constant although they mention a column.
 
-Only the simplifications that PostgreSQL is certain to make are applied, so no key that it accepts is rejected.
+An example is `coalesce(1, a)`. PostgreSQL rejects a constant partition key, so CREATE TABLE does the same here. Only
+the simplifications that PostgreSQL is certain to make are applied, so no key that it accepts is rejected.
 
 Source: PostgreSQL 15, src/backend/optimizer/util/clauses.c (eval_const_expressions, inline_function).
 """

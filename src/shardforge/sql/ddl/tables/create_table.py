@@ -209,7 +209,7 @@ async def _build(
 
 async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
     for target in extras.targets.values():
-        # We store the target's descriptor as we read it, so it must be unchanged.
+        # The descriptor of a foreign key's target is stored as it was read earlier, so it must not have changed.
         await ddl.lock(target, TableLockMode.SHARE_ROW_EXCLUSIVE, as_read=True)
     await ddl.put(*extras.sequences, table, *extras.targets.values())
 
@@ -230,7 +230,7 @@ async def create_table_for_query(
     definition = Definition()
     for position, column in enumerate(columns):
         column_name = given[position] if position < len(given) else column.name
-        type_oid = 25 if column.type == 705 else column.type
+        type_oid = 25 if column.type == 705 else column.type  # type unknown becomes text
         found = type_by_oid(type_oid)
         if found.kind == "p":
             raise QueryError(f'column "{column_name}" has pseudo-type {found.display}', "42P16")

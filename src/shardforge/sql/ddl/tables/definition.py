@@ -177,7 +177,7 @@ def _merged[Indexed: (KeyDefinition, ExclusionDefinition)](
 
 
 def _is_same_key(earlier: KeyDefinition, key: KeyDefinition) -> bool:
-    if key.primary or key.copied or earlier.copied:  # a second primary key is an error
+    if key.primary or key.copied or earlier.copied:  # keep a second primary key, so that it is rejected later
         return False
     facts = ("columns", "include", "using_index", "deferrable", "initially_deferred", "nulls_not_distinct")
     return all(getattr(earlier, fact) == getattr(key, fact) for fact in facts)
@@ -325,7 +325,7 @@ class _Constraints:
         elif kind == "CONSTR_IDENTITY":
             if column.identity:
                 raise self._error("multiple identity specifications", node)
-            if column.type_oid not in (20, 21, 23) or column.domain:
+            if column.type_oid not in (20, 21, 23) or column.domain:  # bigint, smallint, integer
                 raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
             column.identity = node["generated_when"]
             column.identity_options = node.get("options", [])

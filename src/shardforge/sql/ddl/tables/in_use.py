@@ -1,4 +1,6 @@
-"""Rejects DDL on a table that the same session is still using. Locks only exclude other sessions.
+"""Rejects DDL on a table that the same session is still using, which locks cannot prevent.
+
+For example, a function that a query calls may try to drop the table that the query is scanning.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (CheckTableNotInUse).
 """
@@ -31,7 +33,7 @@ async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitio
 
 
 async def _is_settled(pending: Pending, context: ExecContext) -> bool:
-    """Whether pending work is a unique or exclusion check that now passes. As in PostgreSQL, that allows DDL."""
+    """Whether deferred work is a unique or exclusion check that now passes. As in PostgreSQL, it does not block DDL."""
     if not isinstance(pending.task.constraint, Timing):
         return False
     try:

@@ -118,7 +118,8 @@ def _merge_inherited(
 ) -> None:
     """Merge a column inherited from several parents.
 
-    `conflicts` collects errors that a local definition can resolve.
+    If their defaults or generation expressions differ, the error message is added to `conflicts` instead of being
+    raised, because the new table may resolve the conflict by specifying its own.
     """
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
     _check_alike(ddl, known, column, "inherited column")
@@ -170,7 +171,7 @@ def _merge_own(
 
 
 def _check_generated(ddl: Ddl, known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
-    """Check that a local column is compatible with the inherited one in being generated. Raises: 42611."""
+    """Raise 42611 if a local column's default or generation clause conflicts with the inherited column."""
     if known.generated_text is None and not own.virtual:
         return
     generated = own.generated is not None or own.generated_text is not None

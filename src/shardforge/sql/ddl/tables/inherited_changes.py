@@ -67,7 +67,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
-        await _pass_lost_checks(ddl, before, only=only)  # before new values are validated
+        await _pass_lost_checks(ddl, before, only=only)  # first, so that a dropped CHECK cannot reject new values
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
         early = retyped if read_by_using(commands) else []  # before descendants drop the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
@@ -78,7 +78,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
 
 
 def _not_null_by_key(commands: list[Node]) -> list[Node]:
-    """SET NOT NULL commands for a new primary key's columns. Descendants inherit these but not the key itself."""
+    """Build SET NOT NULL commands for a new primary key's columns. Descendants inherit NOT NULL, but not the key."""
     constraints = [command["def"]["Constraint"] for command in commands if command["subtype"] == "AT_AddConstraint"]
     keys = [strings(one.get("keys", [])) for one in constraints if one["contype"] == "CONSTR_PRIMARY"]
     return [{"subtype": "AT_SetNotNull", "name": name} for key in keys for name in key]

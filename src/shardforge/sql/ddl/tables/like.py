@@ -30,6 +30,7 @@ from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.not_nulls import not_nulls
 
+# The bits of the parser's `options` field, one per INCLUDING clause. `wanted` below is a mask of them.
 COMMENTS: Final = 1
 CONSTRAINTS: Final = 4
 DEFAULTS: Final = 8

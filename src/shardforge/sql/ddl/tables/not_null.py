@@ -1,7 +1,8 @@
 """Implements NOT NULL as a named table constraint, including NO INHERIT and NOT VALID.
 
-ALTER TABLE can refer to a NOT NULL constraint in several ways. `by_column` normalizes each to a command on the column,
-because a column has the same name in all descendants while its constraint may not.
+ALTER TABLE can refer to a NOT NULL constraint by its column (DROP NOT NULL) or by its name (DROP CONSTRAINT).
+`by_column` normalizes both forms to a command on the column. That command can be repeated on the table's descendants,
+because a column has the same name in all of them while its constraint may not.
 
 Source: PostgreSQL 18, src/backend/catalog/heap.c (AddRelationNotNullConstraints), src/backend/commands/tablecmds.c.
 """
@@ -100,7 +101,7 @@ def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition],
 def with_names(ddl: Ddl, table: Table, parents: Sequence[Table] | None = None) -> Table:
     """Return the table with the default names of its NOT NULLs stored, so that later changes cannot alter them.
 
-    Does nothing in PostgreSQL versions that do not name every NOT NULL constraint.
+    Does nothing if the database emulates a PostgreSQL version in which NOT NULL constraints have no default names.
     """
     for one in not_nulls(ddl.catalog, table, parents) if names_all_not_nulls(ddl.catalog) else ():
         if one.column.not_null_constraint is None:

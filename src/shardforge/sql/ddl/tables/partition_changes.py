@@ -171,7 +171,7 @@ def _check_columns(ddl: Ddl, table: Table, partition: Table) -> None:
 
 
 async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
-    """With CONCURRENTLY, wait for older transactions before anything is locked. Raises: 55000."""
+    """For DETACH CONCURRENTLY, wait for the tables' current users before taking any lock. Raises: 55000."""
     node = command["def"]["PartitionCmd"]
     if node.get("concurrent"):
         if any(part.bound and part.bound.default for part in partitions_of(ddl.catalog, table)):
@@ -183,7 +183,10 @@ async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
 
 
 async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
-    """Execute DETACH PARTITION [CONCURRENTLY | FINALIZE]. The partition loses only its cloned triggers."""
+    """Execute DETACH PARTITION [CONCURRENTLY | FINALIZE].
+
+    The partition keeps its indexes and foreign keys, but loses the triggers that were cloned from its parent.
+    """
     node = command["def"]["PartitionCmd"]
     _require_partitioned(table)
     found = find_table(ddl, node["name"])

@@ -1,5 +1,8 @@
 """Enforces what a partition key requires of a table's columns, unique indexes and incoming foreign keys.
 
+A column in the key cannot be dropped or change its type. A unique or exclusion constraint must include all key columns,
+because each partition enforces it separately.
+
 Source: PostgreSQL 15, src/backend/catalog/partition.c (has_partition_attrs), src/backend/commands/indexcmds.c.
 """
 

@@ -247,7 +247,10 @@ async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) ->
 
 
 def _shown(value: Any, type_oid: int) -> str:
-    """Format a bound's value as pg_get_expr does."""
+    """Format a bound's value as pg_get_expr does.
+
+    A non-negative integer (oid 23), or a non-negative numeric (oid 1700) with a decimal point, needs no quotes.
+    """
     if value is None:
         return "NULL"
     if isinstance(value, bool):
@@ -415,7 +418,7 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) 
 
 async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
     """Give a partition its counterpart of the parent's index, by adopting a matching index or building a new one."""
-    # As in PostgreSQL, a new index on the parent may adopt an invalid index, which makes it invalid too.
+    # As in PostgreSQL, a new index on the parent may adopt a partition's invalid index, and is then invalid too.
     usable = (
         own
         for own in _matching_indexes(ddl, table, partition, index)

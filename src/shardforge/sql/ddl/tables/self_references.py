@@ -1,7 +1,9 @@
 """Lets a table's expressions reference relations that the same statement creates: the table or its sequences.
 
-PostgreSQL stores these relations before it binds the expressions. We store them last, because a statement can be
-retried after `OutdatedError` only if it has not changed anything yet.
+An example is `CREATE TABLE t (a regclass DEFAULT 't')`. PostgreSQL stores these relations before it binds the
+expressions. We store them last, because a statement can be retried after a concurrent catalog change (`OutdatedError`)
+only if it has not changed anything yet. So the relations are added to a temporary catalog snapshot while the expression
+is bound.
 """
 
 from __future__ import annotations
@@ -16,9 +18,9 @@ from shardforge.sql.ddl.names import tree_parts
 
 @contextmanager
 def finding(ddl: Ddl, unstored: Iterable[Table | Sequence], expression: Node | None) -> Iterator[None]:
-    """Temporarily let the expression's literals resolve to these relations.
+    """Temporarily let the expression's literals resolve to the `unstored` relations.
 
-    The body must not lock or store anything.
+    The body of the `with` block must not lock or store anything, because the previous catalog is restored afterwards.
     """
     constants = (part for kind, part in tree_parts(expression or {}) if kind == "A_Const")
     literals = " ".join(part.get("sval", {}).get("sval", "") for part in constants).lower()

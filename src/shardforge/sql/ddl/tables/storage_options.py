@@ -79,7 +79,7 @@ _INDEX: Final[dict[str, _Kind]] = {
     "buffering": ("on", "off", "auto"),
     "pages_per_range": _Integer(1, 131_072),
     "autosummarize": _BOOLEANS,
-    "lists": _Integer(1, 32_768),  # this and the next two belong to the vector extension, the rest to bloom
+    "lists": _Integer(1, 32_768),  # lists, m and ef_construction belong to the vector extension, the rest to bloom
     "m": _Integer(2, 100),
     "ef_construction": _Integer(4, 1000),
     "length": _Integer(1, 4096),

@@ -321,7 +321,10 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str =
 
 
 def places_rows(table: Table, wanted: KeyDefinition) -> bool:
-    """Whether rows will be stored under this key. With any other primary key, they keep their hidden row numbers."""
+    """Whether rows will be stored under this key.
+
+    If a primary key is deferrable or has a nondeterministic collation, rows keep their hidden row numbers instead.
+    """
     collations = [column.collation for column in visible_columns(table) if column.name in wanted.columns]
     return wanted.primary and not wanted.deferrable and not any(map(is_nondeterministic, collations))
 
@@ -435,7 +438,8 @@ def _conflict(table: Table, own: Check, reason: str) -> QueryError:
 def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
     """Check that the table's CHECK can be merged with `other` of the same name, where one of them is inherited.
 
-    Returns the table's CHECK. Raises: 42710 if they differ; 42P17 if one would not hold for all rows and children.
+    Returns the table's CHECK. Raises: 42710 if their expressions differ; 42P17 if either is NO INHERIT, or if the
+    table's is NOT VALID or NOT ENFORCED while `other` is not.
     """
     own = next((check for check in table.checks if check.name == other.name), None)
     if own is None or not expressions.are_alike(ddl, table, own.expression, other.expression):

@@ -1,8 +1,8 @@
 """Fills in the descriptor fields that record how a table's keys and stored expression results were produced.
 
-Stored keys and values stay valid only while they would be computed the same way again. DDL that creates or rebuilds an
-index, a generated column or a partition key therefore records three things, from which stale data is detected later:
-
+Stored keys and values stay valid only while they would be computed the same way again. For example, an index on text
+becomes stale if a new ICU library sorts differently. DDL that creates or rebuilds an index, a generated column or a
+partition key therefore records three things, from which stale data is detected later:
 - The order: the collation order of text, with a digest of the ICU library that implements it.
 - The key revision: the release whose key encoding was used.
 - The `Semantics`: the release and PostgreSQL version whose function results were used.
@@ -57,8 +57,8 @@ def with_key_revision(ddl: Ddl, part: IndexColumn) -> IndexColumn:
 def with_new_row_keys(ddl: Ddl, table: Table, primary: Index) -> Index:
     """Mark a primary index with the current key encoding.
 
-    If only a shard key outside the index is affected, the revision is recorded on the index's last column, which is the
-    hidden row number.
+    Row keys also contain the shard key. If the changed encoding affects only a shard key column that is not in the
+    index, the revision is recorded on the index's last column, which is the hidden row number.
     """
     primary = replace(primary, columns=tuple(with_key_revision(ddl, part) for part in primary.columns))
     if not has_older_row_keys(replace(table, indexes=(primary,))):

@@ -116,14 +116,14 @@ async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
     if ddl.transaction.streamed is not None or coordinator.frozen:
         return False  # loaded rows are unreadable before COMMIT, and a corrupt shard may hide rows
     if any(published(ddl.catalog, one, table) is not None for one in publications(ddl.catalog)):
-        return False  # a subscriber may have its own rows
+        return False  # a subscriber may still have rows to truncate
     try:
         # Old row versions count as data, because an older snapshot may see them. `has_rows` is needed as well, because
         # only a scan waits for in-flight commits. Check all indexes, because after a recovery an entry may exist
         # without its row.
         stored = await amount_in(coordinator, sorted({span for one in spaces for span in one.storage()}), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
-    except StorageError, ConsensusError, NoLeaderError:  # truncating works without the table's shards
+    except StorageError, ConsensusError, NoLeaderError:  # a real truncation works even if the shards are unavailable
         return False
 
 

@@ -38,10 +38,10 @@ from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.plan.changes import ChangePlanner
 
 COMPUTED: Final = "computed"
-"""The name of an extra field that marks a RangeVar in the statement that fills a materialized view.
+"""The name of an extra field that marks a RangeVar in the INSERT that fills a materialized view.
 
-A marked source means the result of the view's query, not its stored rows. A marked target is a table that the same
-statement created or emptied, so filling it needs no INSERT privilege.
+On the source, the mark means: run the view's query instead of reading its stored rows. On the target, it means that the
+same statement created or emptied the table, so filling it needs no INSERT privilege.
 """
 
 
@@ -129,10 +129,11 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
 
 
 class _Difference:
-    """Computes the difference between new and stored rows by comparing their encodings without the row number.
+    """Computes which stored rows a concurrent refresh must delete, and which new rows it must insert.
 
-    It spills to disk, so the number of rows is not limited. Rows that contain a NULL may be duplicates. One copy of
-    such a row is left in place, and the others are rewritten.
+    Rows are compared by their encodings, without the hidden row number. The sets spill to disk, so the number of rows
+    is not limited. Duplicate rows are allowed only if they contain a NULL. One copy of such a row is left in place, and
+    the others are deleted and inserted again.
     """
 
     def __init__(self, target: Target, spools: Spools) -> None:

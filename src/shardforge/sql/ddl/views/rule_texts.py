@@ -1,7 +1,8 @@
 """Converts the condition and actions of a rule to the form that the catalog stores.
 
-Each is stored as text, with bindings that record the objects that its names resolved to. To bind it, references to
-`old` and `new` are redirected to a placeholder subquery that has the relation's columns.
+Each is stored as text, with bindings that record the objects that its names resolved to. A rule refers to the changed
+row as `old` and `new`, which are not real tables. So for binding, those references are redirected to a placeholder
+subquery that has the relation's columns.
 
 Source: PostgreSQL 15, src/backend/parser/parse_utilcmd.c (transformRuleStmt).
 """

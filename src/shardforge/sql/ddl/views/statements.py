@@ -79,7 +79,7 @@ def _columns(bound: tree.Query, aliases: list[str]) -> tuple[Column, ...]:
         name = aliases[position] if position < len(aliases) else output.name
         if any(column.name == name for column in columns):
             raise QueryError(f'column "{name}" specified more than once', "42701")
-        type_oid = 25 if output.type == 705 else output.type
+        type_oid = 25 if output.type == 705 else output.type  # type unknown becomes text
         if type_oid == 2249:
             raise QueryError(f'column "{name}" has pseudo-type record', "42P16")
         collation = output_collation(output)
