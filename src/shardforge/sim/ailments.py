@@ -1,4 +1,8 @@
-"""Simulates gray failures ("ailments"): a node runs and responds, but its disk, links or CPU are degraded."""
+"""Simulates gray failures ("ailments"): a node runs and responds, but its disk, links or CPU are degraded.
+
+Such a node is harder to detect than one that has crashed. Each function in `AILMENTS` changes a setting of the
+simulated `World`, or pauses the process repeatedly, and restores normal operation when the time is up.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ DISTANCE_SECONDS: Final = (0.06, 0.2)
 """One-way latency."""
 LOSS: Final = (0.1, 0.3)
 QUOTA_SECONDS: Final = (0.1, 0.3)
-"""The period of a CPU quota."""
+"""The period of a container's CPU quota. The process runs for only `QUOTA_SHARE` of each period."""
 QUOTA_SHARE: Final = 0.1
 STALL_SECONDS: Final = (0.3, 0.8)
 
@@ -56,7 +60,7 @@ async def lossy(world: World, node: SimNode, seconds: float, severity: float) ->
 
 
 async def throttled(world: World, node: SimNode, seconds: float, severity: float) -> None:
-    """Stop the process for most of each short period."""
+    """Stop the process for most of each short period, as an exhausted CPU quota does."""
     period = _between(QUOTA_SECONDS, severity)
     await _in_turns(world, node, seconds, stands=(1 - QUOTA_SHARE) * period, runs=QUOTA_SHARE * period)
 

@@ -1,7 +1,8 @@
 """Simulates the server's alarm, the timer that preempts long statements, with a seeded count of function calls.
 
-A profile hook counts the calls, and forces a yield when the count runs out. The count depends on the build and on what
-the process has cached, so a run with this alarm is reproducible only in a new process.
+Virtual time does not advance while code computes, so a timer would never interrupt a statement. Instead, a profile hook
+counts the calls, and forces a yield when the count runs out. The count depends on the build and on what the process has
+cached, so a run with this alarm is reproducible only in a new process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Checks a replica's row cache against its engine after each batch. A stale entry would cause a lost update."""
+"""Checks a replica's row cache against its storage engine after each batch of writes, in simulations.
+
+The cache holds the newest version of a key. A stale entry would cause a lost update.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from shardforge.storage.rocksdb.large_values import is_stub
 
 def check_cache(cache: NewestCache, engine: Engine, keys: Sequence[bytes]) -> None:
     """Raise AssertionError if the cached version of a written key differs from the engine's newest version."""
-    if isinstance(engine, MemoryEngine) and engine.spoiled:  # the node must detect this corruption, not this check
+    if isinstance(engine, MemoryEngine) and engine.spoiled:  # injected corruption, which the node must detect
         return
     for key in keys:
         cached = cache.young.get(key) or cache.old.get(key)

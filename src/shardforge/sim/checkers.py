@@ -1,6 +1,8 @@
-"""Checks the consistency properties that a workload's history must satisfy under any faults. Pure functions.
+"""Checks the history that a workload's clients recorded for consistency violations. Pure functions.
 
-An operation whose client got no response (`unknown`) may have taken effect at any time after it began, or never.
+`linearizable` searches for a valid order of the reads and writes of one register. `wrong_lists` checks that
+transactions which read lists and append to them are strictly serializable. An operation whose client got no response
+(`unknown`) may have taken effect at any time after it began, or never.
 
 Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe's memoisation of it.
 """

@@ -1,4 +1,9 @@
-"""Simulates a client, which sends requests to any node, times out, and reports when an outcome is unknown."""
+"""Simulates the database clients through which the workloads run their transactions.
+
+`Client.attempt` picks a node and runs a function in a session there, either directly or over the wire protocol. It
+classifies the outcome for the history checkers: "ok", "refused" (certainly no effect) or "unknown" (for example, a
+timeout). An error that no fault can explain is added to `unexpected`.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +30,14 @@ TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """The maximum time that a client waits for a paused node before it tries another."""
 EXCUSE_SECONDS = 1.0
-"""The grace period during which a 40001 is still accepted after a process has lost its locks.
+"""The grace period during which a 40001 at READ COMMITTED is still accepted after a process has lost its locks.
 
-A process loses its locks if it misses a *lock reclaim*, a leader's request to report the locks that it holds. The miss
-is counted before its log entry is applied, and that entry also revokes the locks granted in between.
+A process loses its locks if it misses a *lock reclaim*, a leader's request to report the locks that it holds. The
+leader counts the miss before it applies the log entry that revokes the locks, and that entry also revokes the locks
+granted in between.
 """
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
-AT_HOME = 0.8
+AT_HOME = 0.8  # the probability that a client with a `home` node uses it
 KEPT = 0.9
 """The probability that a connection is reused."""
 
@@ -78,7 +84,7 @@ class Client:
     _ranks = count(1)
 
     def __init__(self, world: World, nodes: Sequence[SimNode], number: int, wired: float, patience: int) -> None:
-        """`wired` is the probability of using the PostgreSQL wire protocol instead of a direct session."""
+        """`wired` is the probability of using the wire protocol. `patience` multiplies the timeouts."""
         self.number = number
         self._wired = wired
         self.patience = patience
@@ -107,16 +113,18 @@ class Client:
     async def attempt[T](
         self, work: Callable[[Session], Awaitable[T]], *, standby: bool = False, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
-        """Run `work` in its own session on a serving node or, with `standby`, on a node that serves only
-        stale reads.
+        """Run `work` in its own session on a serving node, and classify the outcome.
+
+        With `standby`, use a node that cannot reach a majority and therefore serves only stale reads.
         """
         answer = await self._attempt(work if standby else partial(self._watched, work), standby, seconds)
         self.answers[answer.outcome] += 1
         return answer
 
     async def _watched[T](self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
-        """Run `work`, checking that READ COMMITTED gets 40001 only if a process lost its locks or a commit
-        was aborted.
+        """Run `work`, and report a needless serialization failure.
+
+        READ COMMITTED may get 40001 only if a process lost its locks or a commit was aborted.
         """
         watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
@@ -203,7 +211,7 @@ class Client:
     async def ask[T](self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
         """Run `work` on a serving node and return its result.
 
-        Raises its errors, or NetworkError if it does not respond.
+        Raises the errors of `work`, or NetworkError if the node does not respond.
         """
         node = await self._find(False, seconds)
         if node is None or node.instance is None:

@@ -15,7 +15,10 @@ from shardforge.sim.world import World
 
 JUMPS_US = (120_000_000, 2 * 86_400_000_000)
 SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
-"""Additional jump sizes, too small for the nodes' stored state to reveal a slow clock after all of them restart."""
+"""Additional jump sizes for the case in which the wrong clocks cannot be outvoted.
+
+They are too small for the nodes' stored state to reveal a slow clock after all nodes restart.
+"""
 ONE_CLOCK = 0.7
 TOGETHER = 0.6
 """The probability that several clocks jump by the same amount."""
@@ -55,7 +58,7 @@ class ClockJumps:
             self._recovering = asyncio.create_task(self._recover())
 
     async def _recover(self) -> None:
-        """Wait until every node considers its clock correct and the controller uses the true time."""
+        """Wait until the nodes' clocks and the cluster's time are correct, then resume the time checks."""
         while not self._knows_the_time():  # noqa: ASYNC110 - polls several nodes from outside
             await asyncio.sleep(TICK_SECONDS)
         self._world.time.recover()

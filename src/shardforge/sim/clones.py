@@ -1,7 +1,8 @@
 """Implements the `clone` fault, which starts a copy of a node's disk at another address (docs/internals/identity.md).
 
-The original keeps running briefly after the copy is made, so the copy lacks some votes and log entries. The original
-then keeps running, crashes and returns, or is partitioned. The clients' histories check safety. This module checks
+This happens when an operator clones a virtual machine: two processes then have the same node id. The original keeps
+running briefly after the copy is made, so the copy lacks some votes and log entries. While the copy starts, the
+original keeps running, is down, or is partitioned from it. The clients' histories check safety. This module checks
 liveness: one of the two must stop permanently, and the other must serve with all its replicas. The survivor acts as the
 node for the rest of the run.
 """
@@ -101,9 +102,10 @@ class Clones:
 
 
 def has_caught_up(node: SimNode) -> bool:
-    """Whether each replica of a running node has reached its floor.
+    """Whether the Raft log of each replica of a running node has reached the replica's *floor*.
 
-    After a takeover or rollback, the floor is an upper bound on the entries that the node may have acknowledged before.
+    The floor is set when a node starts from a copied or rolled-back disk. It is an upper bound on the log entries that
+    the node may have acknowledged before, and that this disk may lack.
     """
     assert node.host is not None, "running"
     floors = node.host.floors

@@ -79,7 +79,7 @@ GC_RETENTION_SECONDS = 2
 MAX_STALENESS_MS = 1500
 COLUMNS_ROWS_MIN = 2
 COLUMNS_WAIT_MS = 200
-"""With RocksDB, even small tables get a columnar copy, which also uses threads and real files."""
+"""With RocksDB, even small tables get a columnar copy. Like RocksDB, that copy uses threads and real files."""
 SHARD_BYTES_MAX = 1 << 30
 """The split threshold. It is large enough that shards split only on command."""
 SHARD_LOAD_MAX = 0
@@ -177,7 +177,7 @@ class SimNode:
         files = SimFiles(self.address, world.random)
         self.disk: SimDisk = SimRocksDisk(files) if self.config.storage.engine == "rocksdb" else SimMemoryDisk(files)
         self.agent = NodeAgent
-        """Represents the installed release. A change takes effect at the next start."""
+        """The agent class, which represents the installed release. A change takes effect at the next start."""
         self.failures: list[str] = []
         """Descriptions of replica failures and failed starts."""
         self.has_left = False
@@ -316,12 +316,12 @@ class SimNode:
 
     @property
     def lifecycle(self) -> Lifecycle | None:
-        """Its incarnations, while it runs."""
+        """The manager of the node's incarnations (its periods of serving SQL), while the node runs."""
         return self.node.lifecycle if self.running else None
 
     @property
     def instance(self) -> Instance | None:
-        """The instance that sessions belong to, while this node serves."""
+        """The SQL instance on which sessions are opened, while this node serves."""
         return self.node.instance if self.running else None
 
     @property
@@ -336,7 +336,7 @@ class SimNode:
 
     @property
     def believed(self) -> NodeId | None:
-        """The controller, as far as this node knows."""
+        """The id of the node that this node believes to be the cluster's controller."""
         return self.node.peering.controller_node() if self.running else None
 
     @property
@@ -369,7 +369,7 @@ class SimNode:
 
     @property
     def record(self) -> Record:
-        """The node's claim record (`cluster.claims`), which detects copied and rolled-back disks."""
+        """The node's identity record on disk (`cluster.claims`), which detects copied and rolled-back disks."""
         return read_record(self.disk.directory)
 
     def session(self, instance: Instance | None = None) -> Session:
@@ -395,7 +395,10 @@ class SimNode:
     # ---- lifecycle -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start a process, unless one exists or the node has stopped permanently. A member is running on return."""
+        """Start a process, unless one exists or the node has stopped permanently.
+
+        A node that is already a cluster member is running when this returns.
+        """
         if self._life is None and not self.record.superseded and not self.has_left:
             self._make_node()
             self._terminated = asyncio.Event()

@@ -1,9 +1,10 @@
 """Cuts individual links in a simulated cluster, and checks that the cluster makes progress while they are cut.
 
-Other faults could justify any delay, so a run with these trials injects no others. Each trial cuts links while leaving
-a well-connected majority, and may restart a node behind them. Within `PROGRESS_SECONDS` a majority must serve, and the
-other nodes must refuse clients instead of hanging. After the links heal, all nodes must serve again. The checks use
-only what clients observe.
+In such a partial partition, for example, nodes 1 and 2 cannot reach each other, but both reach node 3. Other faults
+could justify any delay, so a run with these trials injects no others. Each trial cuts links while leaving a
+well-connected majority, and may restart a node at one end of a cut link. Within `PROGRESS_SECONDS` a majority must
+serve, and the other nodes must refuse clients instead of hanging. After the links heal, all nodes must serve again. The
+checks use only what clients observe.
 """
 
 from __future__ import annotations
@@ -24,21 +25,22 @@ PROGRESS_SECONDS: Final = 10.0
 """The time after a cut within which a majority of nodes must have executed every kind of statement."""
 ANSWER_SECONDS: Final = 1.5
 """The part of PROGRESS_SECONDS that is allowed for the statements themselves."""
-STEADY_SECONDS: Final = 4.0
+STEADY_SECONDS: Final = 4.0  # how long the nodes' roles must then stay unchanged
 RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + 2 * PROGRESS_SECONDS
 SETTLE_SECONDS: Final = 3.0
 TICK_SECONDS: Final = 0.1
 CUTS_MAX: Final = 6
-RESTARTS: Final = 0.3
+RESTARTS: Final = 0.3  # the probability that a trial restarts a node
 ROWS: Final = 16
 REFUSED: Final = "refused"
 TABLE: Final = "beside_cuts"
 
 
 def cut_link(world: World, link: Link) -> Callable[[], None]:
-    """Cut a link in both directions, drop its messages in one, or block its connections in one.
+    """Cut a link, and return a function that heals it.
 
-    Returns a function that heals the link.
+    The seed chooses how: drop messages in both directions, drop them in one direction, or block the connections that
+    one side opens.
     """
     where, both = world.random.choice([(world.cut, True), (world.cut, False), (world.blocked, False)])
     pairs: set[tuple[NodeId, NodeId]] = {link, (link.target, link.source)} if both else {link}
@@ -82,7 +84,7 @@ async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[N
     await asyncio.sleep(PROGRESS_SECONDS - ANSWER_SECONDS)
     failed = await unanswered_at(nodes)
     told = {node.id for node in nodes if node.id not in failed}
-    for _ in nodes:  # a node that no message reaches counts as down, so its new clients may wait
+    for _ in nodes:  # ignore nodes that receive no messages: they count as down, so their clients may hang
         told |= {node for node in failed if any(_hears(world, node, other) for other in told)}
     slow = {node: why for node, why in failed.items() if why != REFUSED and node in told}
     wrong = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
@@ -166,9 +168,10 @@ class CutTrials:
         return links
 
     def _leaves_a_majority(self, links: Sequence[Link]) -> bool:
-        """Whether some majority of voting nodes is fully connected, and can lead every shard.
+        """Whether some majority of voting nodes stays fully connected without `links`, and can lead every shard.
 
-        For each shard, that majority must include one of its voters and be able to reach most of them.
+        For each shard, that majority must include one of the shard's voters, and reach most of those voters directly or
+        through other nodes.
         """
         apart = {frozenset(link) for link in links}
         hosts = [node.host for node in self._nodes if node.host is not None]

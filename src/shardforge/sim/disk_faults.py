@@ -1,4 +1,7 @@
-"""Injects faults into one node's files. Each takes a node and a duration, and must not lose acknowledged commits."""
+"""Injects faults into one simulated node's files: sporadic I/O errors, power loss mid-operation, and bit rot.
+
+`sim.faults` calls each function with a node and a duration. The node must survive without losing acknowledged commits.
+"""
 
 from __future__ import annotations
 
@@ -49,8 +52,9 @@ async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
 async def bit_rot(world: World, node: SimNode, _seconds: float) -> None:
     """Corrupt data that the node can recover, and restart it so that it detects the corruption.
 
-    Every node has a copy of each .toml file. A single-node cluster also regenerates some of them, and salvages a log
-    header and the catalog.
+    Any node can restore a .toml file from the second copy that it keeps. A single-node cluster has no peer to repair
+    from, so it must also regenerate some of those files if both copies are corrupt, and salvage a corrupt log header or
+    catalog.
     """
     host, chance = node.host, world.random
     if host is None or not host.replicas or not node.serves or node.id in world.failing.keys() | world.broken:

@@ -90,7 +90,7 @@ class SimDisk(Engines):
 
 @dataclass(slots=True)
 class _Content:
-    """A directory's content, identified by the engine that holds it now. `exchange` moves it to another engine."""
+    """An engine directory's path, and the engine that holds its data now. `exchange` swaps that engine."""
 
     folder: Path
     engine: MemoryEngine
@@ -130,9 +130,9 @@ class SimMemoryDisk(SimDisk):
         self._contents: dict[int, _Content] = {}
 
     def copy(self, name: str) -> SimDisk:
-        """Return a crash copy.
+        """Return a copy of the disk as a crash would leave it.
 
-        Each engine keeps a random prefix of its unflushed batches, as RocksDB may flush them.
+        Each engine keeps a random prefix of its unflushed batches, because RocksDB may flush at any time.
         """
         copy = SimMemoryDisk(self.files.after_crash(name))
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
@@ -167,7 +167,7 @@ class SimMemoryDisk(SimDisk):
         """Do nothing, because a memory engine has no background work."""
 
     def checkpoint(self, engine: Engine, folder: Path) -> None:
-        """Copy the engine's pairs to the directory."""
+        """Copy the engine's key-value pairs to the directory."""
         assert isinstance(engine, MemoryEngine)
         self._put(folder, MemoryEngine(dict(engine.pairs)))
 
@@ -181,7 +181,7 @@ class SimMemoryDisk(SimDisk):
         return MemoryImport(lambda pairs: self._put(folder, MemoryEngine(pairs)))
 
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
-        """This is never called."""
+        """Never called: a manifest is rebuilt only if an engine fails to open, and a memory engine cannot fail to."""
         raise AssertionError("a memory engine always opens")
 
 
@@ -205,7 +205,7 @@ class SimRocksDisk(SimDisk):
         self._engines: list[Engine] = []
 
     def copy(self, name: str) -> SimDisk:
-        """Return a crash copy, in which each engine keeps the data that is in its files."""
+        """Return a copy of the disk as a crash would leave it. Each engine keeps only the data in its files."""
         copy = SimRocksDisk(self.files.after_crash(name))
         shutil.copytree(self.directory.path, copy.directory.path, dirs_exist_ok=True)
         for inode in sorted(copy.files.inodes() & self._contents.keys()):

@@ -1,4 +1,9 @@
-"""Implements a PostgreSQL driver for simulated clients, attached to a node's real connection without a socket."""
+"""Implements a PostgreSQL driver for simulated clients, so that simulations also cover the wire protocol.
+
+There is no socket. `Driver` acts as the asyncio transport of a node's real `Connection`: it passes requests to
+`data_received`, and parses what the node writes back. The seed chooses between the simple and the extended protocol,
+and between named and unnamed statements.
+"""
 
 from __future__ import annotations
 

@@ -48,8 +48,8 @@ AT_A_BUCKET = 0.7
 """The probability of splitting a shard at a bucket boundary, possibly with an empty side, instead of evenly."""
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
-EXILE_SECONDS = 3.0
-IN_THE_LOG = 0.5
+EXILE_SECONDS = 3.0  # added to faults that must last long enough for the cluster to react
+IN_THE_LOG = 0.5  # the probability of corrupting a replica's log instead of its storage engine
 FOUND_BY_A_COMPACTION = 0.5
 FOUND_BY_A_START = 0.5
 """The probability that a node crashes right after one of its replicas is corrupted."""
@@ -171,7 +171,7 @@ class Faults:
         self._world.weather = Weather()
 
     async def late(self, _node: SimNode, seconds: float) -> None:
-        """Deliver many calls after their retries, without disturbing Raft."""
+        """Delay many RPCs so that they arrive after their own retries, without disturbing Raft."""
         self._world.weather = Weather(late=self._world.random.uniform(0.05, 0.4))
         await asyncio.sleep(seconds)
         self._world.weather = Weather()
@@ -183,7 +183,7 @@ class Faults:
         self._world.slow.discard(node.id)
 
     async def sickness(self, node: SimNode, seconds: float) -> None:
-        """Give a node one of the `AILMENTS`, sometimes for long enough that it is marked as sick."""
+        """Degrade a node with one of the `AILMENTS`, sometimes for long enough that the cluster marks it as sick."""
         choice = self._world.random
         await choice.choice(list(AILMENTS.values()))(self._world, node, EXILE_SECONDS + seconds, choice.random())
 
@@ -193,7 +193,7 @@ class Faults:
         await asyncio.gather(*(far(world, node, EXILE_SECONDS + seconds, severity) for node in self._nodes))
 
     async def full_core(self, _node: SimNode, seconds: float) -> None:
-        """Saturate every node's core, so that it paces its group commits. This lasts into the following faults."""
+        """Saturate every node's CPU core, so that the node paces its group commits. This overlaps the next faults."""
         for node in self._nodes:
             node.clock.fill_core(PAUSE_SECONDS[1] + 2 * seconds)
 
@@ -230,7 +230,10 @@ class Faults:
             self.mistakes += [f"node {node.id}: a full disk ended a replica: {failure}" for failure in stopped]
 
     async def damage(self, node: SimNode, seconds: float) -> None:
-        """Corrupt a replica whose shard is healthy everywhere else. Sometimes restart the node, which detects it."""
+        """Corrupt a replica whose shard is healthy everywhere else.
+
+        Sometimes crash the node, so that startup finds it.
+        """
         whole = [shard for shard in self._whole_shards() if node.host is not None and node.host.find(shard)]
         if not whole:
             return

@@ -168,7 +168,7 @@ class SimFiles:
         file.written_to = max(file.written_to, offset + len(data))
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
-        """Preallocate space. Only its first zeros are readable, so that a large reservation uses no memory."""
+        """Preallocate space. Only the first few zeroed sectors are readable, so a large reservation uses no memory."""
         self.check("grow")
         file = self._opened(descriptor)
         self._allocate(file, offset + size)

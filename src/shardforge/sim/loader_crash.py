@@ -1,4 +1,8 @@
-"""Kills a process while it commits a bulk load. Random crashes rarely hit those few milliseconds."""
+"""Implements the `loader` fault, which kills a process while it commits a bulk load.
+
+Random crashes rarely hit those few milliseconds. This fault therefore watches the simulated network for a process that
+sends files to a shard, and crashes it on one of its commit messages.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ AT_THIS_MESSAGE = 0.5
 
 
 async def crash_loader(world: World, nodes: Sequence[SimNode], seconds: float) -> None:
-    """Kill the next process that commits files. Its exit is reported at once, as on a multi-process machine."""
+    """Kill the next process that commits loaded files, and restart it later.
+
+    Another node reports the exit to the controller at once, as happens on a machine with several processes.
+    """
     loaders: set[NodeId] = set()
     victim: asyncio.Future[NodeId] = asyncio.get_running_loop().create_future()
 

@@ -1,6 +1,8 @@
-"""Simulates machines that run several processes, with shared memory and mirrors of in-memory engines.
+"""Simulates machines that run several processes, each of which is a node of the cluster.
 
-A mirror is a read-only view of a replica that belongs to another process on the same machine.
+Such a process can read another's replica locally instead of over RPC. It does so through a *mirror*, a read-only
+instance of the other's storage engine, and each process publishes its state in a page of shared memory. Here the pages
+are byte arrays, and the mirror of an in-memory engine is a snapshot that is refreshed on request.
 """
 
 from __future__ import annotations
@@ -36,13 +38,16 @@ class SimMachine:
     def __init__(self, processes: int, clock_rate: float) -> None:
         self.clock_rate = clock_rate
         self.hosts: dict[NodeId, Host] = {}
-        """The most recent host of each process. A crashed process's files remain readable."""
+        """The most recent `Host` (set of replicas) of each process. A crashed process's files remain readable."""
         self.reads = 0
         """The number of reads through this machine's mirrors."""
         self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
 
     def mirroring(self, place: int, name: int, disk: SimDisk, host: Host) -> Mirroring:
-        """Attach a starting process to its shared memory page. It opens a mirror on its second read of a shard."""
+        """Attach a starting process to its shared memory page, whose index is `place`.
+
+        The process opens a mirror on its second read of a shard.
+        """
         self.hosts[host.node] = host
         machine = Machine(host.node, MachineMemory(self._pages, place), name)
         opener = disk.open_mirror if isinstance(disk, SimRocksDisk) else self._open

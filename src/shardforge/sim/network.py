@@ -1,8 +1,11 @@
-"""Implements `ports.Network` for simulated nodes.
+"""Implements `ports.Network` for simulated nodes, with timers on the virtual clock instead of sockets.
 
-Frames can be lost, duplicated, delayed and reordered, and calls can be lost or late. A *frame* is one message between
-two processes, which carries calls, responses and Raft messages together. A *parcel* is one of those items, which a
-scripted test scenario can observe or intercept.
+Each process has a `SimNetwork`. The shared `World` decides how long a message takes and whether it arrives. Frames can
+be lost, duplicated, delayed and reordered, and calls (RPCs) can be lost or late. The sender learns of a loss when TCP
+would report it.
+
+A *frame* is one message between two processes, which carries calls, responses and Raft messages together. A *parcel* is
+one of those items, which a scripted test scenario can observe or intercept.
 """
 
 from __future__ import annotations
@@ -69,9 +72,7 @@ class _Call(NamedTuple):
 
     @property
     def by_address(self) -> bool:
-        """Whether the call is for whichever process is at an address, regardless of which node id that
-        process holds.
-        """
+        """Whether the call is addressed to a network address instead of a node id."""
         return self.standing is not None
 
     def settle(self, outcome: bytes | BaseException) -> None:
@@ -93,7 +94,7 @@ class _Call(NamedTuple):
 
 
 class SimNetwork(Endpoint):
-    """One process's view of the network. There is no real handshake, but the cluster keys are compared as in one."""
+    """One process's network endpoint. It has no real handshake, but compares cluster keys as a handshake would."""
 
     def __init__(self, world: World, address: str, run: str = "", on_key: Callable[[], None] = lambda: None) -> None:
         super().__init__(NodeId(0), "", run)
@@ -177,7 +178,7 @@ class SimNetwork(Endpoint):
     def _accepts(self, other: SimNetwork) -> bool:
         """Whether this process accepts the other's cluster key.
 
-        A missing key passes here, and `sim.run` checks for it.
+        If either has no key, the check passes. `sim.run` checks separately for missing keys.
         """
         mine, theirs = self._key, other._key.secret
         return theirs in (mine.secret, mine.other) or not (mine.secret and theirs)

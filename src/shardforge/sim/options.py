@@ -64,9 +64,12 @@ class Options:
 
 
 def chosen_options(seed: int) -> Options:
-    """Choose a run's options. It uses only some kinds of fault, so that each occurs often and none masks another."""
+    """Choose a run's options from its seed.
+
+    A run uses only some kinds of fault, so that each of them occurs often and none masks another.
+    """
     random = Random(f"options {seed}")
-    names = [random.choice(BULK), "operator"]  # the operator's check runs last, and covers what the others restored
+    names = [random.choice(BULK), "operator"]  # `operator` is last, so that its check covers what the others restored
     for name in (BACKUPS[seed % len(BACKUPS)], *random.sample([*ALL_WORKLOADS, *BULK], random.randint(0, 2))):
         if name and not clash([*names, name]):
             names.insert(-1, name)

@@ -1,12 +1,14 @@
-"""Checks stale reads against the surviving part of a transaction history. Pure.
+"""Checks that stale reads and follower reads returned valid past states. Pure functions.
 
-The transactions are serial: each (a `Move`) appends its name to one list while holding the list's lock. The list that a
-read (a `Look`) returns therefore shows how recent its state is, and which history it belongs to.
+Each write transaction (a `Move`) locks one shared list and appends its own name, so the writes are serial. The list
+that a read (a `Look`) returns therefore shows exactly which writes it saw.
 
 With asynchronous replication, an acknowledged commit can be lost, but only if no reader has seen it: any state that is
-read, however stale, is on a majority. Every list that was read must therefore be a prefix of the final list. A read
-with bounded staleness must also include every surviving commit that was acknowledged before its bound. Lost commits are
-not required, even if the list has since grown back to the same length.
+read, however stale, is stored on a majority. Every list that was read must therefore be a prefix of the final list. For
+example, if the final list is [a, c], no read may have returned [a, b].
+
+A read with bounded staleness must also include every surviving commit that was acknowledged before its bound. It need
+not include a lost commit, even if the list has since grown back to the same length.
 """
 
 from __future__ import annotations

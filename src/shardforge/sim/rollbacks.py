@@ -39,8 +39,9 @@ def restore(node: SimNode, snapshot: SimDisk, *, by_file: bool) -> None:
 
 
 def would_notice(peer: SimNode, node: SimNode, snapshot: SimDisk) -> bool:
-    """Whether a peer has durably recorded that the node advanced beyond the snapshot, and so would detect a
-    rollback.
+    """Whether a peer would detect that the node was rolled back to `snapshot`.
+
+    It would if it has durably recorded a later state of the node.
     """
     then = read_record(snapshot.directory).histories.get(node.id, History())
     left = peer.disk.crash()
@@ -60,7 +61,7 @@ async def roll_back(world: World, nodes: Sequence[SimNode], node: SimNode, secon
     down = [*peers, node] if world.random.random() < 0.5 else [node]
     for one in down[:-1]:
         await one.crash()
-    while node.running or node.is_starting:  # another fault may start it
+    while node.running or node.is_starting:  # another fault may restart the node meanwhile
         await node.crash()
     restore(node, snapshot, by_file=world.random.random() < 0.25)
     for one in world.random.sample(down, len(down)):

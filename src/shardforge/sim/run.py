@@ -61,11 +61,14 @@ If necessary, its clients continue after the faults until they have reached it.
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
 JUDGE_SECONDS = 30.0
-"""The timeout for a final check. With the shortest time slices, a query over a few thousand rows pauses for 10 s."""
+"""The timeout for a final check. With the shortest time slices, a query over a few thousand rows takes 10 s."""
 LAG_SECONDS = 0.02
 COMPARE_SECONDS = 0.45
 SLICE_LOOKS = (2_000, 6, 2_000, 60)
-"""The yield points per time slice, chosen by seed. Some runs switch in nearly every statement, and others rarely."""
+"""The number of yield points per time slice. The seed picks one value.
+
+Some runs therefore switch tasks in nearly every statement, and others rarely.
+"""
 PAUSE_SECONDS_MAX = 0.01
 """The maximum pause between two time slices of a statement. Other transactions can commit during it."""
 _CACHED = type(lru_cache(abs))
@@ -154,7 +157,10 @@ def _scheduler(seed: int, pause_seconds_max: float) -> Scheduler:
 
 
 def _clear_caches() -> None:
-    """Clear the bounded caches left by earlier runs, because a hit passes fewer yield points than a miss."""
+    """Clear the bounded LRU caches that earlier runs filled, to keep this run reproducible.
+
+    A cache hit passes fewer yield points than a miss, which would shift the task switches.
+    """
     for name, module in list(sys.modules.items()):
         if name.startswith("shardforge."):
             for value in vars(module).values():
@@ -163,7 +169,7 @@ def _clear_caches() -> None:
 
 
 class _Mistakes(logging.Handler):
-    """Collects the internal errors that nodes log and survive, which are error records with an exception."""
+    """Collects the internal errors that nodes log without stopping: ERROR log records that carry an exception."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -176,7 +182,10 @@ class _Mistakes(logging.Handler):
 
 
 def _tells_of_fault(record: logging.LogRecord) -> bool:
-    """Whether a record only reports an injected fault to a client. A task that dies of such an error is still a bug."""
+    """Whether a log record only notes that a client got an error caused by an injected fault.
+
+    A task that dies of the same error is still a bug.
+    """
     sqlstate = getattr(record, "fields", {}).get("sqlstate")
     if sqlstate == "XX001":
         return "is quarantined" in record.getMessage()
@@ -194,7 +203,10 @@ def _cancel_all(loop: SimLoop) -> None:
 
 
 class _Simulation:
-    """Runs the clients of all workloads on one cluster. Standby and recovery add a second, with its own faults."""
+    """Runs the clients of all workloads on one cluster.
+
+    The `standby` and `recovery` workloads add a second cluster, which has its own faults.
+    """
 
     def __init__(self, report: Report, options: Options) -> None:
         self._report = report
@@ -258,7 +270,7 @@ class _Simulation:
         self._report.violations += [f"{name}: too little succeeded" for name in self._clients if self._is_starved(name)]
         if not await self._in_time("a commit", self._clusters[0].decided()):
             return
-        # Standby first, because it makes the cluster writable again.
+        # Check the standby workload first, because its check makes the cluster writable again.
         for name in sorted(self._workloads, key="standby".__ne__):
             if not await self._insist(name, partial(self._judge, name)):
                 return
@@ -368,7 +380,7 @@ class _Cluster:
         """Wait for commits that their clients abandoned to finish, so that the final checks see a stable state."""
         live = [node.store.coordinator.live for node in self._nodes if node.serves]
         for txn, living in [(txn, some) for some in live for txn, one in some.items() if one.undecided]:
-            while txn in living:  # noqa: ASYNC110 - its only callback is used by its session
+            while txn in living:  # noqa: ASYNC110 - the commit's one callback belongs to its session
                 await asyncio.sleep(COMPARE_SECONDS)
 
     async def compare(self) -> None:
@@ -428,7 +440,8 @@ def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:
 def leftovers(nodes: Sequence[SimNode]) -> list[str]:
     """List the transaction state that shard leaders still hold. Once all clients have finished, none may remain.
 
-    That covers locks, commits in progress, uncommitted writes, commit records, and results kept for their senders.
+    That covers locks, commits in progress, uncommitted writes, commit records, and the results that a leader stores in
+    case a request is retried.
     """
     found = []
     for leader in [leader for node in nodes if node.running for leader in node.services.leaders.led.values()]:
@@ -452,7 +465,7 @@ def leftovers(nodes: Sequence[SimNode]) -> list[str]:
 
 
 def _checksum(replica: Replica) -> int | str:
-    """Return the checksum of the pairs that all replicas share, or the corruption error if they cannot be read."""
+    """Return the checksum of the key-value pairs that must be equal on all replicas, or the corruption message."""
     crc = 0
     try:
         for key, value in replica.machine.engine.scan(b"", b"\xff"):

@@ -1,7 +1,8 @@
-"""Runs the simulations of many seeds in parallel, each in a new interpreter.
+"""Searches for bugs by running the simulations of many seeds in parallel, each in a new interpreter.
 
-Each seed chooses its own `shardforge.limits`, which are fixed at import time. A new interpreter also means that a run
-inherits no state from another, and that the command printed to reproduce it is exactly the one that ran.
+Each seed chooses its own values for the size and time constants in `shardforge.limits`, which are fixed at import time.
+A new interpreter also means that a run inherits no state from another, and that the command printed to reproduce a
+failure is exactly the one that ran.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def search(
     """Run seeds, `jobs` at a time, starting none after `seconds`. Returns the seeds that failed."""
 
     def passes(seed: int) -> bool:
-        # Above their limits, key tables and spills are partitioned by Python's hash, which then determines their order.
+        # Large hash tables and spills are partitioned by Python's hash, so the hash seed affects the order of rows.
         variables = {"PYTHONHASHSEED": str(seed % 2**32), limits.VARIABLE: limits.CHOICE or chosen_limits(seed)}
         command = ["shardforge", "sim", "--mixed", "--seed", str(seed), *flags]
         passed, output = _run([*python, "-m", *command], {**os.environ, **variables})

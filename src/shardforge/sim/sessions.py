@@ -1,6 +1,7 @@
-"""Tracks the sessions of a simulated node, both on real connections and used directly by workloads.
+"""Tracks the client work that runs on a simulated node, so that it ends when the node crashes or stops serving.
 
-A direct session is terminated by cancelling its task at any point, and its client gets no response.
+Workloads often call a `Session` directly, without a connection that the node could close. Such work runs in a task that
+is registered here. It is terminated by cancelling that task at any point, and its client gets no response.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ async def writes_at(nodes: Sequence[SimNode], seconds: float, most: int = 1 << 3
 
     async def write(node: SimNode) -> int:
         driver, done = node.connect(), 0
-        with suppress(TimeoutError, DatabaseError):  # both are reflected in the count
+        with suppress(TimeoutError, DatabaseError):  # a timeout or an error only lowers the count
             async with asyncio.timeout(seconds):
                 await driver.log_in()
                 while done < most:

@@ -59,9 +59,9 @@ class Phase:
         return self.by_node(method).total() // 2
 
     def busiest(self, method: str = "") -> tuple[NodeId, float]:
-        """Return the node with the most messages, and its share.
+        """Return the node with the most messages, and its share of the counts.
 
-        The share is 0.5 if it sends or receives every message.
+        The share is at most 0.5, because each message counts for both its sender and its receiver.
         """
         counts = self.by_node(method)
         [(node, count)] = counts.most_common(1)

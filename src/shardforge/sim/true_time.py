@@ -1,4 +1,9 @@
-"""Provides the true time, which only the simulator knows, and checks timestamps and historical reads against it."""
+"""Provides the true time, which only the simulator knows, and checks the cluster's idea of time against it.
+
+Workloads use it to check that now() is accurate, and that a read as of a past time sees the commits from before that
+time and no later ones. The checks allow an error of `MARGIN_US`. They are suspended while a fault has made too many
+clocks wrong for the cluster to know the time.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ class TrueTime:
         self.misled.append((self.now_us(), INFINITY))
 
     def recover(self) -> None:
-        """End that interval."""
+        """End the interval that `mislead` started."""
         self.misled[-1] = self.misled[-1][0], self.now_us()
 
     def wrong_time(self, began_us: int, shown_us: int) -> list[str]:

@@ -1,7 +1,7 @@
-"""Implements the checks that apply to the tables of every workload.
+"""Implements the simulator's checks that work on any tables, whichever workload created them.
 
-They compare a copy of the database with a dump of the original, verify constraints and indexes, and look for stored
-rows that belong to no table.
+They compare a copy of the database, such as a restored backup, with a dump of the original. They also verify
+constraints and indexes, and look for stored rows that belong to no table.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ from shardforge.txn.coordinator import Isolation
 
 POLL_SECONDS = 0.1
 _NUMBER_AT = {b"r": slice(1, 5), b"h": slice(3, 7)}
-"""The position of the table number in a key, by key prefix. After a shard key, it depends on the table definition."""
+"""The position of the table number in a key, by the key's first byte.
+
+Keys with a shard key are not listed, because there the position depends on the table definition.
+"""
 _NO_TABLE = 0xFFFFFFFF
 
 Dump = dict[str, list[str]]
@@ -86,7 +89,7 @@ async def leftovers(instance: Instance) -> list[str]:
 
 
 async def unreserved_numbers(session: Session) -> list[str]:
-    """Check that no rows are stored under a table number that could still be allocated. This must always hold."""
+    """Check that no rows are stored under a table number that is still free. A new table would inherit them."""
     highest = max(map(_table_number, await _stored_keys(session.instance)), default=0)
     counter = await session.coordinator.read_latest(codec.OID_COUNTER)
     is_reserved = not highest or (counter is not None and highest < codec.decode_int(counter))

@@ -1,8 +1,9 @@
-"""Simulates a rolling upgrade. Nodes switch releases one by one, and every message is checked meanwhile.
+"""Simulates a rolling upgrade, and checks that no node uses a new format while an old node could still receive it.
 
-A node on the previous release runs the current code at the oldest cluster version. `previous_forms.json` lists the
-message and storage formats that the real previous release supports. A message or command that is added later is
-therefore detected without any change here.
+The nodes switch releases one by one. The "previous release" is really the current code, restricted to the oldest
+cluster version, so it would accept new formats. Every message is therefore checked against `previous_forms.json`, which
+lists the message and storage formats ("forms") that the real previous release supports. A message or command that is
+added later is detected without any change here.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class PreviousAgent(NodeAgent):
     release = f"{OLDEST.label}.0"
 
     async def keep_version(self) -> None:
-        """Do nothing, so that the data directory is never marked for (pinned to) a newer cluster version."""
+        """Do nothing, so that the data directory is never pinned to a newer version, which would bar a downgrade."""
 
 
 async def install(node: SimNode, *, old: bool) -> bool:
@@ -67,9 +68,10 @@ class Upgrade:
         world.watchers.append(self._check)
 
     async def run(self, seconds: float) -> None:
-        """Upgrade every node.
+        """Upgrade every node, in random order.
 
-        One node is also downgraded and upgraded again, and a random one tries that at the end.
+        The first node is also downgraded and upgraded again. At the end, a random node attempts a downgrade, which
+        races with the bump of the cluster version.
         """
         order = self._random.sample(self._nodes, len(self._nodes))
         steps = [(order[0], False), (order[0], True), *((node, False) for node in reversed(order))]
@@ -135,7 +137,10 @@ def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
 
 
 def _new_fields_in(value: object, shape: Any) -> Iterator[str]:
-    """Yield the non-default fields that are missing from a recorded shape. An old node would ignore them."""
+    """Yield the fields that are set in `value` but missing from `shape`, the previous release's schema for it.
+
+    An old node would silently ignore them.
+    """
     if isinstance(shape, dict) and "one of" in shape:
         for one in shape["one of"]:
             yield from _new_fields_in(value, one)

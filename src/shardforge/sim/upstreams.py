@@ -1,6 +1,7 @@
-"""Simulates replication connections, which connect to any node of the simulated cluster itself.
+"""Simulates the connections that a logical replication subscriber opens to its publisher (the *upstream*).
 
-A connection string is just a database name.
+A simulation has no external PostgreSQL server, so the cluster subscribes to one of its own databases. The connection
+string is just the name of that database, and each connection goes to a random node.
 """
 
 from __future__ import annotations
@@ -71,7 +72,9 @@ class SimUpstream(Driver):
         return [[None if value is None else str(value) for value in row] for row in rows]
 
     async def receive(self, seconds: float) -> list[bytes] | None:
-        """See `Upstream`. A transaction is often split across several calls."""
+        """Return a random number of stream messages (see `Upstream`), so that a transaction often spans
+        several calls.
+        """
         found: list[bytes] = []
         for _ in range(self._world.random.randint(1, BATCH_MAX)):
             coming = self._coming = self._coming or asyncio.create_task(self._next())

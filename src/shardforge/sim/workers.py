@@ -1,4 +1,8 @@
-"""Runs the real bulk worker code inside the simulator's process, with seeded failures and crashes."""
+"""Simulates bulk workers, the child processes to which a node offloads bulk work such as loads.
+
+The real worker code runs inside the simulator's process. The seed decides when a call fails with a disk error, or the
+worker dies.
+"""
 
 from __future__ import annotations
 

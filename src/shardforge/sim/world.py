@@ -1,7 +1,8 @@
 """Simulates the environment of the nodes: network conditions, clock drift and jumps, slow or failing disks, and pauses.
 
-Every random choice comes from the world's single generator, and every delivery is hashed into its trace, so equal seeds
-give equal traces.
+Faults change the fields of the `World`, and the simulated networks, disks and clocks consult them on each operation.
+Every random choice comes from the world's single generator. Every delivered frame is hashed into `World.trace`, so
+comparing the traces of two runs with the same seed shows whether they were identical.
 """
 
 from __future__ import annotations
@@ -76,9 +77,9 @@ class World:
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """The (from, to) pairs whose messages are dropped."""
         self.blocked: set[tuple[NodeId, NodeId]] = set()
-        """The (from, to) pairs that cannot connect.
+        """The (from, to) pairs in which `from` cannot open a connection.
 
-        Frames and calls are lost, but reverse calls still get responses.
+        Its frames and calls are lost, but it can still respond to calls from the other side.
         """
         self.avoided: set[NodeId] = set()
         """The nodes to which clients send no new requests."""
@@ -198,9 +199,7 @@ class SimClock:
         return self._world.time.now_us() + self.wall_offset_us
 
     def busy_ns(self) -> tuple[int, int]:
-        """Return the time spent running, which is always 0, and the time that `fill_core` counted as waiting for a
-        core.
-        """
+        """Return the time spent running, which is always 0, and the time spent waiting for a core (see `fill_core`)."""
         return 0, self._waited_ns - max(0, self._full_until_ns - self.monotonic_ns())
 
     def spent(self) -> tuple[int, int]:
@@ -219,9 +218,9 @@ class SimClock:
 
 
 class SimBlocking:
-    """Implements `ports.Threads` for one node.
+    """Implements `ports.Threads` for one node, without real threads.
 
-    A call takes the disk's latency, and runs at a random point within it.
+    A blocking call takes the disk's latency in virtual time, and runs at a random point within that time.
     """
 
     def __init__(self, world: World, node: NodeId, files: SimFiles) -> None:
@@ -247,7 +246,7 @@ class SimBlocking:
         return result
 
     def sync_files(self, descriptors: Sequence[int], done: Synced) -> None:
-        """Like `run`, for syncs. They share one call, because tasks are the main cost of a simulation."""
+        """Like `run`, for file syncs. All files share one call, because tasks are the main cost of a simulation."""
         errors: dict[int, OSError] = {}
 
         def sync() -> None:

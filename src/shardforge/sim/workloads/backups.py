@@ -5,9 +5,10 @@ transfers earlier. A restored database therefore shows how recent it is, whether
 includes deletions. One client creates, merges and prunes backups, and another restores them. Both are occasionally
 interrupted.
 
-A restore to the timestamp of a dump must equal that dump, in the tables of all workloads. A restore to a wall-clock
-time must contain the transfers that were acknowledged by that true time. The archive header occasionally expires and
-the key is rotated, and the last backups must be restorable with only the newest key.
+A third client dumps all tables with SELECT, including those of other workloads. A restore to the timestamp of such a
+dump must equal the dump. A restore to a wall-clock time must contain the transfers that were really acknowledged by
+then. The workload occasionally deletes the archive's header and rotates the encryption key. The last backups must be
+restorable with only the newest key.
 """
 
 from __future__ import annotations
@@ -50,9 +51,9 @@ HURRY_SECONDS = (0.05, 4.0)
 """The range of times after which a backup or restore is interrupted."""
 KEEP_SECONDS = 30.0
 _EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
-"""Expected errors: a full disk, a dead worker, or a fault so long that the backup's old versions were collected.
+"""Expected errors: a full disk, a dead worker, or garbage collection of the row versions that a backup needs.
 
-The last can occur only if the run has shortened `PROTECTION_SECONDS`.
+The last requires a long fault in a run that has shortened `PROTECTION_SECONDS`.
 """
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
 """The error that is expected when a finished restore is retried after the cluster has forgotten it.
@@ -106,7 +107,7 @@ class _Asked:
 
 
 def asked(client: Client, note: Callable[[str], None] = lambda _method: None) -> Cluster:
-    """Return a `Cluster` that sends each call to any serving node. `note` is called with each method name."""
+    """Return a `Cluster` proxy that runs each call on any serving node. `note` is called with each method name."""
     return cast("Cluster", _Asked(client, note))
 
 
@@ -118,7 +119,7 @@ def _is_excused(error: BaseException) -> bool:
 
 
 async def on_this_thread[T](call: Callable[[], T]) -> T:
-    """Run the call inline. This is the `Run` of a simulated archive."""
+    """Run a blocking call inline. A simulated archive uses this instead of a thread pool."""
     return call()
 
 
@@ -226,7 +227,7 @@ class BackedUp:
 
     async def _back_up(self, client: Client) -> None:
         if client.random.random() < 0.15 and await self._archive.backups():
-            await self._archive.place.delete([HEADER])  # as an expiry rule would
+            await self._archive.place.delete([HEADER])  # as a bucket's expiry rule would
             self._keys.insert(0, _key_line(len(self._keys)))
             self._archive = await _opened_again(self._archive, self._keys)
         random, archive = client.random, self._archive

@@ -272,8 +272,9 @@ class FedBank(Bank):
 
 
 class Counter:
-    """Increments a counter at READ COMMITTED. Each acknowledged increment counts once, and no read goes back
-    in time.
+    """Increments a counter at READ COMMITTED.
+
+    Each acknowledged increment must count exactly once, and must be visible to every read that starts afterwards.
     """
 
     def __init__(self) -> None:
@@ -508,12 +509,15 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     "scheduled": Scheduled,
     "recovery": Recovery,
 }
-"""All workloads, by their --workload names. The additional ones need the newest version and synchronous commits."""
+"""All workloads, by their --workload names. Those not in `WORKLOADS` need the newest version and sync commits."""
 _BACKUPS = ("backup", "scheduled", "standby", "recovery")
 _DIRECT = ("operator", "fed-bank", "followed", "moments", "notifications", "slot", "subscriber", *_BACKUPS)
 _COPYING = ("loads", "imports", "shipments")
 WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | dict.fromkeys(_COPYING, 1.0)
-"""The probability that a client uses a wire connection. COPY needs one, and some workloads need a direct session."""
+"""The probability that a workload's client uses a wire connection instead of calling a session directly.
+
+COPY needs a connection, and some workloads need direct access to the session.
+"""
 _RIVALS = (
     {"bank", "fed-bank"},
     {"ddl", "rewrites", "definitions"},
@@ -521,9 +525,12 @@ _RIVALS = (
     {"slot", "subscriber", "moments"},
     {"once", "moments"},
 )
-"""Mutually exclusive workloads. They share table names, or one retains data that another expects to be collected."""
+"""Sets of workloads that cannot run together.
+
+They share table names, or one retains old row versions that another expects to be garbage collected.
+"""
 
 
 def clash(names: Sequence[str]) -> bool:
-    """Whether any of these workloads cannot run together."""
+    """Whether the list repeats a workload, or has two that cannot run together."""
     return len(set(names)) < len(names) or any(len(rivals.intersection(names)) > 1 for rivals in _RIVALS)

@@ -1,6 +1,8 @@
 """Runs transactions that conflict on a constraint, at all isolation levels. No snapshot may violate the constraint.
 
-Each transaction stays open for a while, so that others encounter its locks, or the loss of those locks.
+There are three workloads: `queue` (a deferred UNIQUE), `families` (a foreign key) and `bookings` (exclusion
+constraints). Each transaction pauses between its statements, so that others run into its locks, or a fault makes it
+lose them. Clients also query for violating rows throughout the run.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class Constrained:
     draw: Callable[[Random, count[int]], list[str]]
     """Generates the statements of a transaction, using fresh ids."""
     violations: Sequence[str]
-    """The SQLSTATEs with which the constraint rejects them."""
+    """The SQLSTATEs with which the constraint may reject those statements."""
     searches: Mapping[str, str]
     """Queries that must return no rows, keyed by the message to report for a row that they return."""
     ids: count[int] = field(default_factory=partial(count, PLACES + 1))
@@ -63,7 +65,7 @@ class Constrained:
 
 
 def queue() -> Constrained:
-    """Return an ordered list with a deferrable UNIQUE position. Swaps and shifts create temporary duplicates."""
+    """Return a workload on a list with a deferrable UNIQUE position. Swaps and shifts create temporary duplicates."""
 
     def draw(random: Random, ids: count[int]) -> list[str]:
         first, second = random.randint(1, PLACES), random.randint(1, PLACES)
@@ -109,7 +111,7 @@ def families() -> Constrained:
 
 
 def bookings() -> Constrained:
-    """Return room bookings under exclusion constraints, one of them deferred. Savepoints roll back some changes."""
+    """Return a workload that books rooms under immediate and deferred exclusion constraints, with savepoints."""
 
     def draw(random: Random, ids: count[int]) -> list[str]:
         table = random.choice(list(TIMINGS))

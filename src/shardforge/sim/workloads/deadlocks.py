@@ -1,4 +1,8 @@
-"""Runs transactions on several nodes that take row, table and advisory locks, in random or in fixed order."""
+"""Tests distributed deadlock detection with transactions that take row, table and advisory locks.
+
+Transactions on the table `crossing` lock in random order, so they deadlock. Those on `orderly` lock rows in ascending
+order, so a deadlock reported there is a false positive.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ _OTHER_LOCKS = (
 
 
 class Deadlocks:
-    """Every deadlock must be resolved, its victim must leave no changes, and ordered lockers must never be victims."""
+    """Checks that every deadlock is resolved, that its victim leaves no changes, and that none is falsely reported."""
 
     def __init__(self) -> None:
         self._wrong: list[str] = []

@@ -1,6 +1,8 @@
-"""Runs DDL that does not block readers, concurrently with readers and writers whose results are checked (rule R9).
+"""Checks that no session uses an outdated catalog after DDL that does not block readers (rule R9).
 
-Each DDL transaction also changes rows. Any session that sees those rows must also see the new definition.
+Each DDL transaction also changes rows, and any session that sees those rows must also see the new definition. For
+example, one transaction makes the function f() return 7, and stores 7 in the table `versions`. A concurrent query that
+reads 7 there must not get 6 from f().
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ LONG_SECONDS: Final = 8.0
 ITEMS: Final = 8
 USERS: Final = 3
 PAUSE_SECONDS: Final = 3.0
-"""The maximum pause between changes. Each makes all nodes replan statements, which costs far more than a commit."""
+"""The maximum pause between DDL changes. They are rare, because each makes all nodes replan their statements."""
 COMMIT_SECONDS: Final = 0.02
 
 
@@ -109,7 +111,7 @@ _USES: Final = (
 
 
 class Definitions:
-    """Changes small objects infrequently, and uses them only while a change commits, which keeps a run short."""
+    """Changes small objects infrequently. To keep a run short, clients use an object only while its change commits."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
@@ -163,8 +165,9 @@ class Definitions:
             self.wrong.append(f"an old catalog: {statement.format(table)} has found {found}")
 
     async def _share_snapshot(self, client: Client) -> None:
-        """Export a snapshot in one session, rebuild a table or index in a second, and import the snapshot in
-        a third.
+        """Check that an imported snapshot gives correct results after a table or index was rebuilt.
+
+        One session exports the snapshot, a second does the rebuild, and a third imports the snapshot.
         """
         exported: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         over = asyncio.Event()

@@ -22,7 +22,7 @@ REPLACED_ROWS = 5
 READS = 4
 PAUSE_SECONDS = (0.0, 0.6)
 LONG_PAUSE_SECONDS = (0.0, 4.0)
-"""Longer than the retention period of old versions."""
+"""The pause within a long snapshot read. It can exceed the retention period of old row versions."""
 STALE_SECONDS = MAX_STALENESS_MS / 1000 * (1 + 2 * DRIFT_MAX)
 
 _AGES = {"strong": 0.0, "bounded": STALE_SECONDS, "eventual": None}
@@ -62,7 +62,7 @@ class Followed:
         if chance < 0.4:
             await self._move(client)
         elif chance < 0.5:
-            if client.number == 0:  # a session that waited for a dropped table would find it gone
+            if client.number == 0:  # only one client, because a second would wait for the table and find it dropped
                 await client.attempt(self._replace)
         elif chance < 0.9:
             level = client.random.choice(("bounded", "eventual"))
@@ -90,7 +90,7 @@ class Followed:
         )
         names = _names(text)
         await session.execute("COMMIT")
-        # A read from a deposed leader is not trusted until its transaction commits.
+        # Record the list as a strong read only after COMMIT, because until then it may be from a deposed leader.
         self._looks.append(Look(names[:-1], began, _AGES["strong"]))
         return len(names)
 

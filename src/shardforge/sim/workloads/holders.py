@@ -1,4 +1,9 @@
-"""Runs sessions that hold an advisory lock for a while, along with a temporary table and a prepared statement."""
+"""Checks that a session never continues after silently losing its advisory lock or other session state.
+
+Each session takes an advisory lock, and writes its own number to the row that the lock protects. It then rereads that
+row through a prepared statement, and sometimes reads a temporary table. Finding another number means that two sessions
+held the lock at once, or that the temporary table was lost.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +19,9 @@ LOCKS = 2
 LOOKS_MAX = 12
 PAUSE_SECONDS_MAX = 0.3
 REST_SECONDS_MAX = 1.0
-"""The maximum pause between sessions.
+"""The maximum pause between a client's sessions.
 
-Each lock must sometimes be free. Otherwise no session could ever claim it incorrectly.
+The pauses leave each lock free at times. A bug that wrongly grants a lock could otherwise never show.
 """
 SECONDS = 20.0
 """The client timeout. It is long because a session can be slow to reach a new leader."""
@@ -24,7 +29,7 @@ SECONDS = 20.0
 
 @dataclass(slots=True)
 class Holder:
-    """One session."""
+    """The plan of one session: its number, the lock that it takes, and how many reads (`looks`) it makes."""
 
     number: int
     lock: int

@@ -1,6 +1,7 @@
-"""Imports random rows into a table with random columns and then runs DDL on it, while other clients read.
+"""Tests bulk loads: copies random rows into a table with random column types, and then runs DDL on it.
 
 After each statement, inside or outside a transaction block, the importing client must find exactly the rows it sent.
+Meanwhile, the other clients query a separate small table and must get the right result.
 """
 
 from __future__ import annotations
@@ -75,7 +76,10 @@ DEFAULTS: Final = {
     "int GENERATED ALWAYS AS (id * 2) STORED": "drawn / 2.0",
     "text DEFAULT upper('x')": "id * (drawn = 'X')::int",
 }
-"""Definitions for a column that COPY omits, each with an expression that yields increasing positive integers."""
+"""Definitions for the column `drawn`, which COPY omits so that it gets its default.
+
+Each maps to an expression that turns correct values of the column into increasing positive integers.
+"""
 LAYOUTS: Final = (
     ")",
     ", PRIMARY KEY (id))",
@@ -137,7 +141,10 @@ class Imports:
             await execute_all(("BEGIN", *_SCHEMA, "COMMIT"), session)
 
     async def step(self, client: Client) -> None:
-        """The first client imports. The others read only during its statements, or they would dominate the run time."""
+        """Import, if this is the first client.
+
+        The others read, but only during its statements, to keep the run short.
+        """
         if client.number:
             if self._is_working or await self._work_begins.wait(PAUSE_SECONDS_MAX):
                 await client.attempt(partial(self._read, client.random))

@@ -1,4 +1,8 @@
-"""Runs a job queue whose workers claim jobs with SKIP LOCKED."""
+"""Tests FOR UPDATE SKIP LOCKED with a job queue.
+
+Clients add jobs, and workers claim the first unlocked ones by incrementing a counter in each job's row. A counter above
+1 means that two workers got the same job.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Runs writers that take no row locks on a table without a key, and auditors that lock the whole table."""
+"""Checks that LOCK TABLE excludes writers that take no row locks.
+
+The table has no key, so its inserts lock no rows. Each writer inserts two rows that sum to zero (a *booking*). Auditors
+lock the table in SHARE mode and read it twice.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ class _Booking:
 
 
 class Ledger:
-    """An auditor's lock must wait for every transaction that has written, and nothing may commit while it is held."""
+    """An auditor's lock must wait for every transaction that has written, and no write may commit while it is held."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []

@@ -14,7 +14,10 @@ LOOK: Final = "SELECT batch, count(*), min(changes), max(changes) FROM loads GRO
 
 
 def _lines(batch: int, again: int) -> bytes:
-    """Return a batch's COPY data. Its last row has a unique key of the batch `again`, which may already exist."""
+    """Return a batch's COPY data.
+
+    The last row takes its unique key from the batch `again`. If that is another batch that exists, the COPY must fail.
+    """
     keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
     return "".join(f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)).encode()
 

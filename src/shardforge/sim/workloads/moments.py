@@ -1,8 +1,9 @@
-"""Checks historical reads and now() against the true time, and checks the expiry of data that the cluster retains.
+"""Checks AS OF reads and now() against the simulator's true time, and checks that retained data expires on time.
 
-Each commit increments a counter and has a commit key (an idempotency key, which the cluster stores for a while). A
-replication slot retains all versions. At the end, neither the commit keys nor the slot may have expired. Once the slot
-is dropped, old versions and commit keys must be garbage collected when they are due.
+Each commit increments a counter, so a read as of a past time shows which commits it includes. Each commit also has a
+commit key (an idempotency key, which the cluster stores for a while), and a replication slot retains all row versions.
+Wrong clocks must not make the commit keys or the slot expire early. Once the slot is dropped, old versions and commit
+keys must be garbage collected when they are due.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Sends a notification for each counter change. Listeners on all nodes must receive them in commit order."""
+"""Tests LISTEN and NOTIFY across nodes.
+
+Transactions increment a counter and send its new value as a notification. Listeners on all nodes must receive the
+values in commit order and without gaps, and must be able to read each value that they have received.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +90,7 @@ class Notifications:
             events = [Event(*map(int, one.payload.split())) for one in session.channels.take()]
             listener.heard += events
             for event in events:
-                # After HOLD_SECONDS, a notification is allowed to overtake an undecided commit.
+                # A gap is allowed after HOLD_SECONDS, when notifications stop waiting for an earlier undecided commit.
                 if event.value > known[event.counter] + (not event.echo) and now() < began + HOLD_SECONDS:
                     self._wrong.append(f"a listener that knew {known} has missed what came before {event}")
                 known[event.counter] = max(known[event.counter], event.value)

@@ -1,4 +1,8 @@
-"""Runs two kinds of reader that resume from the xmin of their last snapshot. Neither may miss a committed row."""
+"""Tests two application patterns that rely on transaction IDs to read only what changed since the last poll.
+
+`Outbox` relays messages by their stored txid_current(), and `Warehouse` copies rows by their xmin column. Both resume
+from the xmin of their previous snapshot, below which all transactions had finished. Neither may miss a committed row.
+"""
 
 from __future__ import annotations
 
@@ -93,9 +97,9 @@ class Outbox:
 
 
 class Warehouse:
-    """Rows count their updates.
+    """Tests the xmin system column, on rows that count their own updates.
 
-    An incremental copy selects them by xmin, and editors use xmin for optimistic locking.
+    An incremental copy selects the changed rows by xmin, and editors use xmin for optimistic locking.
     """
 
     def __init__(self) -> None:

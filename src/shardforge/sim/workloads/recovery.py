@@ -1,8 +1,9 @@
-"""Restores the backups of the `backup` workload in full into a second cluster, which has its own faults.
+"""Tests disaster recovery: restores the `backup` workload's backups into a second cluster with its own faults.
 
 The restore is interrupted repeatedly, and sometimes abandoned for another recovery point. Clients of the second cluster
-must see either nothing of it or a committed state. Afterwards that cluster must accept writes, and must not allocate
-any number twice. A copy of the backups with one missing or corrupt object must either restore the correct rows or fail.
+must see either no restored data or a committed state. Afterwards that cluster must accept writes, and must not allocate
+any number twice. Restoring from a copy of the backups with one missing or corrupt object must either yield the correct
+rows or fail.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class Recovery(BackedUp):
         self._recovered: Timestamp | None = None
         self._may_be_given_up = True
         self._was_given_up = False
-        self._has_last = True  # one restore in the final check is enough
+        self._has_last = True  # skip the base class's final restore, since `judge` does its own
 
     async def prepare(self, session: Session) -> None:
         """Also create the audit objects, and change a setting."""
@@ -84,7 +85,7 @@ class Recovery(BackedUp):
         """Restore into the second cluster until that has completed, and then continue as the `backup` workload."""
         remote = self._remote = client.remote
         if client.number == 1 and self._recovered is None:
-            if self._restoring is None:  # an empty cluster can have roles whose OIDs the backup needs
+            if self._restoring is None:  # give the target a role whose OID may collide with one in the backup
                 await remote.attempt(lambda session: succeeds(session, "CREATE ROLE keeper", "42710"))
             await self._hurried(client, self._recover(client))
         elif client.number == 3 and client.random.random() < 0.3:
@@ -102,7 +103,7 @@ class Recovery(BackedUp):
 
     async def _bring(self, remote: Client, moment: Timestamp) -> None:
         def note(method: str) -> None:
-            self._may_be_given_up &= method != "finish_restore"  # this call can succeed without a response
+            self._may_be_given_up &= method != "finish_restore"  # it may succeed even if its response is lost
 
         await ends_well(restore(asked(remote, note), self._archive, moment, accept=tuple(Omitted)), *FORGOTTEN)
         self._restoring, self._recovered = None, moment

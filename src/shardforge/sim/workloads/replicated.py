@@ -1,8 +1,10 @@
-"""Publishes a bank's tables. One workload reads the replication slot, and the other subscribes from a second database.
+"""Tests logical replication of a bank's tables, with two workloads.
 
-Each transfer also adds a row to a table without a key, so a duplicated or lost transfer is visible at the end. A third
-table is truncated and refilled in one transaction. Every consumer must always see the correct sum of all accounts. The
-slot reader also receives emitted messages, and an outbox whose rows never outlive their transactions.
+`SlotReader` consumes a replication slot directly, and `Subscriber` subscribes from a second database. Each transfer
+also adds a row to a table without a key, so a duplicated or lost transfer is visible at the end. A third table is
+truncated and refilled in one transaction. Every consumer must always see the correct sum of all accounts. The slot
+reader must also receive the messages of pg_logical_emit_message, and the changes of rows that are inserted and deleted
+within one transaction.
 """
 
 from __future__ import annotations
@@ -122,9 +124,11 @@ class SlotReader(_Published):
         self._last_row = self._last_commit = 0
         """The position of the last row, and that of its commit."""
         self._places: dict[int, tuple[int, int]] = {}
-        """The commit and the offset of the row at each position."""
+        """For each row's stream position (LSN): its transaction's commit position, and its index in that
+        transaction.
+        """
         self._rows: dict[tuple[int, int], tuple[int, bytes]] = {}
-        """The position and the message of the row at each commit and offset."""
+        """The reverse mapping, with the row's message. A replayed transaction must match it."""
         self._announced: set[int] = set()
         """The transfers that also wrote to `sent_events`, whose events the consumer must receive."""
         self._emitted: dict[int, int] = {}
@@ -153,7 +157,10 @@ class SlotReader(_Published):
             await session.execute(f"DELETE FROM sent_events WHERE name = {-name}")
 
     async def step(self, client: Client) -> None:
-        """The first client reads, and sometimes stays away for longer than the normal retention of old versions."""
+        """Read the slot if this is the first client, and write otherwise.
+
+        The reader sometimes stays away for longer than old row versions are normally retained.
+        """
         if client.number:
             await self._write(client)
             return
@@ -214,7 +221,7 @@ class SlotReader(_Published):
         position = pgoutput.read_data_header(message)[0]
         self._last_row, self._last_commit = position, commit
         row = position, message[pgoutput.DATA_HEADER :]
-        if commit - RESERVED < position < commit:  # a shared position, which a replay may change
+        if commit - RESERVED < position < commit:  # several rows share this position, and a replay may change it
             row = commit, row[1][:1]
         elif self._places.setdefault(position, (commit, offset)) != (commit, offset):
             self.wrong.append(f"two rows have the position {position}")
@@ -310,7 +317,7 @@ class Subscriber(_Published):
 
 
 async def _disable(session: Session) -> None:
-    """Disable the subscription. It would keep confirming its position, and those commits would count as leftovers."""
+    """Disable the subscription. Otherwise it keeps committing, and the final check for leftover locks would fail."""
     await session.execute("ALTER SUBSCRIPTION sent DISABLE")
 
 

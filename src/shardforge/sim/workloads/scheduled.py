@@ -1,8 +1,8 @@
 """Runs scheduled backups during transfers and faults, to a destination that is sometimes slow, unavailable or hung.
 
-Afterwards the backups must resume automatically, and no short fault may have lost a recovery point or a full backup.
-Every recovery point that the controller lists must exist and restore to a committed state. A RESET of the destination
-must release all old versions.
+Afterwards the backups must resume automatically. A short fault must not leave a gap in the recovery points, or make the
+controller abandon a full backup. Every recovery point that the controller lists must exist and restore to a committed
+state. Once `backup.destination` is reset, the cluster must stop retaining old row versions for backups.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ END_SCHEDULE = "ALTER SYSTEM RESET backup.destination"
 EVERY_SECONDS = (1, 12, 12)
 """The backup intervals to choose from.
 
-The long one exceeds the timeouts that a run may have shortened. Only a run with extra `patience` has time for it.
+The long one exceeds the timeouts that a run may have shortened. It is used only if `Options.patience` has extended the
+checks' timeouts.
 """
 OUTAGE_SECONDS = (0.1, 3.0)
 DELAY_SECONDS_MAX = 0.005
@@ -55,7 +56,7 @@ _HEADER = Header(FORMAT, "place")
 
 
 class FlakyDestination(MemoryDestination):
-    """The store at `DESTINATION`.
+    """The simulated object store at `DESTINATION`.
 
     Requests have latency, and a write takes effect even if its sender stopped waiting.
     """
@@ -66,9 +67,9 @@ class FlakyDestination(MemoryDestination):
         self.refused = ""
         """If not empty, writes to names with this suffix fail."""
         self.full_seconds = 0.0
-        """The time to write one file of a full backup that runs concurrently with the other backups."""
+        """The time that it takes to write one file of a backup in `fulls`."""
         self.fulls: dict[str, Started] = {}
-        """The full backups that were started concurrently with the other backups."""
+        """The full backups that run in the background while the regular backups continue, by name."""
         self.written: set[str] = set()
         """The names of all objects for which a write was attempted."""
         self._delay = partial(random.uniform, 0.0, DELAY_SECONDS_MAX)

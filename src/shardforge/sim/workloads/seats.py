@@ -1,4 +1,8 @@
-"""Tests for write skew: a seat is taken by INSERT after a serializable query finds it free. No key enforces this."""
+"""Tests that SERIALIZABLE prevents write skew.
+
+A guest checks that a seat is free, and then takes it with an INSERT. No unique key covers the seat alone, so only the
+isolation level keeps two guests from taking the same seat.
+"""
 
 from __future__ import annotations
 

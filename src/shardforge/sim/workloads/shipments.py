@@ -13,7 +13,10 @@ from shardforge.sql.session.session import Session
 ROWS: Final = 30
 IN_A_BLOCK: Final = 0.25
 PAUSE_SECONDS_MAX: Final = 0.4
-"""Loads must overlap only sometimes, because a load into an empty, unused table takes a separate code path."""
+"""The maximum pause before a load.
+
+Loads should overlap only sometimes, because a load into an empty, unused table takes a separate code path.
+"""
 TABLE: Final = "(batch int, place int, code int, price numeric(9, 2), PRIMARY KEY (batch, place))"
 COMMAND: Final = "COPY shipments (batch, place, code, price) FROM STDIN"
 _ARCHIVE: Final = ("LOCK shipments", "INSERT INTO shipped SELECT batch, place, code, price FROM shipments")

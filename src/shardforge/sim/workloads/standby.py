@@ -1,12 +1,12 @@
-"""Runs a standby cluster that follows scheduled backups and is promoted, with faults on both and on the destination.
+"""Tests a standby: a second cluster that keeps applying the primary's scheduled backups, and is then promoted.
 
-The primary runs numbered transactions with transfers and DDL. A read on the standby must return what the same query
-returned in the transaction with that number, and the number must never decrease. No client may write to the standby
-before its promotion.
+Faults affect both clusters and the backup destination. The primary runs numbered transactions with transfers and DDL,
+and each records the result of the query `STATE`. On the standby, that query must return one of the recorded results,
+and the transaction number in it must never decrease. No client may write to the standby before its promotion.
 
-The promoted cluster must have the transactions up to its recovery point, reuse no number, and keep no rows of dropped
-tables. After a planned switchover it has the rows of all workloads. Only `--force` lets a replaced cluster accept
-writes again.
+The promoted cluster must have exactly the transactions up to its recovery point. It must not reuse an OID, row id or
+sequence value, or keep rows of dropped tables. After a planned switchover it must have the rows of all workloads. The
+replaced primary must not accept writes again without `--force`.
 """
 
 from __future__ import annotations
@@ -169,7 +169,7 @@ class Standby:
             await self._fail_over(primary, place)
         self._is_promoted = True
         await standby.insist(self._check_promoted)
-        # A cluster is rejected if its timestamps are far behind the other's.
+        # Skip this step after clock faults, which can leave one cluster's timestamps too far behind the other's.
         if random.random() < 0.7 and not (primary.time.misled or standby.time.misled):
             await _command(standby, TAKE_OVER, None)
             await _command(primary, DEMOTE, False)
@@ -213,7 +213,7 @@ class Standby:
         elif chance < 0.7 and not primary.time.misled:
             if await ends_well(_command(standby, PROMOTE, (wanted_us, False, False), "22023"), "22023"):
                 least = most = min(max(last.since, timeline.timestamp_at(wanted_us)), last.until)
-            else:  # it is already past that point
+            else:  # the standby is already past that point
                 await _command(standby, PROMOTE, _PLAINLY)
         else:
             await _command(standby, PROMOTE, _PLAINLY)

@@ -1,4 +1,8 @@
-"""Sells numbered tickets with think time between statements, so that leaders fail in the middle of transactions."""
+"""Checks that transactions apply exactly once when a shard's leader fails between their statements.
+
+Each transaction sells a ticket: it increments the sales count of a desk, and inserts a row with a serial id. Clients
+pause between statements, so that faults hit open transactions. Each desk's count must equal its number of tickets.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Updates two tables together, and reads them with a short join that yields between the two tables."""
+"""Checks that a short join which runs without a snapshot still sees each commit atomically.
+
+Writers increment a counter in two tables with one statement. Readers join the tables with a query that can be preempted
+between the two reads, and must always find the counters equal.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ _CHANGE = "WITH first AS (UPDATE elder SET n = n + 1 WHERE id = 1) UPDATE younge
 _JOIN = """
     SELECT elder.n, younger.n FROM elder JOIN younger ON younger.id = elder.twin
     WHERE elder.id = 1 AND cardinality(array_remove(array_fill(elder.n, ARRAY[1000]), -1)) > 0"""
-"""The function over a long array has yield points. The join is short enough to run without a snapshot."""
+"""The function over a long array exists only to give the scheduler yield points between the two reads."""
 
 
 class Twins:

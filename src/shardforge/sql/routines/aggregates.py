@@ -1,7 +1,8 @@
-"""Evaluates user-defined aggregates by applying the transition function to each collected row in turn.
+"""Evaluates user-defined aggregates (CREATE AGGREGATE).
 
-The aggregation only collects the arguments of each group's rows, and `fold` then computes the result. For a window
-whose frame only grows (`GrowingFrame`), it resumes from the state that an earlier frame reached.
+The executor's aggregation step only collects the argument values of each group's rows. `fold` then applies the
+transition function to each row in turn, and the final function to the resulting state. For a window whose frame only
+grows (`GrowingFrame`), such as a running total, it resumes from the state that an earlier frame reached.
 
 Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_function, finalize_aggregate).
 """
@@ -41,7 +42,10 @@ class Caller(NamedTuple):
     evaluation: EvalContext
     catalog: CatalogSnapshot
     computing: Callable[[CallSite], Computing | None]
-    """Finds a user-defined function that is a pure computation. Such a function is looked up once for all rows."""
+    """Returns a direct evaluator for a call, if the function is a single SQL expression that accesses no data.
+
+    Otherwise it returns None. The evaluator avoids looking the function up again for each row.
+    """
 
 
 def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
@@ -55,7 +59,8 @@ def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
 def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequence[int], element: int) -> Call:
     """Build a call of a transition or final function with arguments of these `types`.
 
-    `declared` has the types that the aggregate declares for them, and `element` is the domain of `anyelement`, or 0.
+    `declared` has the types that the aggregate declares for those arguments. `element` is the SQL domain that
+    `anyelement` resolves to, or 0.
     """
     args = tuple(Param(place, oid) for place, oid in enumerate(types))
     pairs = zip(row.proargtypes, declared, strict=False)

@@ -1,7 +1,9 @@
 """Implements PL/pgSQL assignment to variables, row fields and array elements, and from query rows (INTO).
 
-A `Frame` holds the variables of one call, and a slot is a variable's index in it. A `domain` argument is the oid of the
-domain that a value already has, or 0. As in PostgreSQL, a NULL that already has the target's domain is not checked.
+Each assignment converts the value to the target's type, and checks NOT NULL and the constraints of the target's domain
+(CREATE DOMAIN). A `Frame` holds the variables of one call, and a slot is a variable's index in it. A `domain` argument
+is the oid of the domain that the source value already has, or 0. It matters because, as in PostgreSQL, a NULL that
+already has the target's domain is not checked.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_assign_value, exec_move_row).
 """
@@ -55,8 +57,8 @@ def store(
 def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
     """Check a value against the variable's domain, and return it. Raises: 23502, 23514.
 
-    `domain` is the domain that the value already has. If it is the variable's, NULL passes unchecked. So does an array
-    of the domain, because it can contain such NULLs.
+    `domain` is the domain that the value already has. If that is the variable's own domain, a NULL is not checked.
+    Neither is an array of the domain (an odd `domain`), because it can contain such NULLs.
     """
     if domain == variable.domain and (value is None or domain % 2):
         return value
@@ -67,9 +69,10 @@ def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> 
 
 
 def with_checked_fields(frame: Frame, value: Any, type_oid: int, columns: Sequence[OutputColumn] = ()) -> Any:
-    """Check a returned record against `Compiled.checked_fields`. `columns` describes it if it is a query's row.
+    """Check the fields of a returned record against their domains (`Compiled.checked_fields`). Raises: 23502, 23514.
 
-    A record with different field types is left for the caller to report. Raises: 23502, 23514.
+    `columns` describes the record if it is a query's row. A record with the wrong field types is returned unchecked,
+    for the caller to report.
     """
     fields = frame.body.checked_fields
     if not (fields and isinstance(value, Record) and value.types == tuple([one.type for one in fields])):
@@ -116,7 +119,7 @@ def _row(frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[O
 
 
 async def assign(frame: Frame, target: Target, fragment: Fragment) -> None:
-    """target := expression"""
+    """Execute `target := expression`."""
     variable = frame.body.variables[target.slot]
     if target.subscripts:
         await _assign_elements(frame, target, fragment)

@@ -72,7 +72,7 @@ MakeCursor = Callable[[str, Any, bool, Any], Any]
 class Bodies:
     """A node's LRU cache of compiled bodies.
 
-    The key has the use (the call's types, or the trigger and its table), and the session's name resolution scope.
+    The key includes the call's argument types (or the trigger and its table), and the session's name resolution scope.
     """
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class Routines:
         if error.has_call_stack:
             return
         error.has_call_stack = True
-        error.position = 0  # it does not refer to the client's text
+        error.position = 0  # the position is not in the client's query text
         error.context = f"{error.context}\n{self.call_stack()}".strip()
         if has_stored_types(error):
             name_types(error, self._host.catalog, self._host.search_path)
@@ -177,7 +177,7 @@ class Routines:
         return BindEnvironment(catalog=host.catalog, search_path=host.search_path, settings=host.settings)
 
     def _kept(self, routine: Routine, use: object, make: Callable[[BindEnvironment], Compiled]) -> Compiled:
-        """The cached body for one use. It is recompiled if the routine or a dependency of its declarations changed."""
+        """Return the cached body for `use`. Recompile it if the routine, or an object that it declares, has changed."""
         host = self._host
         key = (use, host.scope(), host.settings.get("plpgsql.variable_conflict"), host.settings.backslashes_escape)
         found = self._bodies.get(key)
@@ -367,7 +367,7 @@ class Routines:
         body = frame.body
         assert body.block is not None, "a body in PL/pgSQL is a block"
         frame.values[body.found] = False
-        # NULLs in set elements and OUT parameters are checked earlier.
+        # Set elements and OUT parameters are checked when assigned, so their NULLs need no second domain check.
         if body.checked and (body.returns_set or body.outputs):
             frame.result_domains = (body.checked[0].domain,)
         if body.returns_set:
@@ -432,9 +432,7 @@ class Routines:
 
     @contextmanager
     def in_key_action(self, owner: int) -> Iterator[None]:
-        """Run the block as a foreign key's action: count it as a trigger, and act as the `owner` of the
-        changed table.
-        """
+        """Run the block as a foreign key's action: at a deeper trigger level, and as the changed table's `owner`."""
         self.trigger_depth += 1
         try:
             with self._host.settings.acting_as(self._host.catalog.role_by_id(owner)):

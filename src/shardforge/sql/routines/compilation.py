@@ -154,7 +154,7 @@ def _declare(parameters: Sequence[Parameter], types: Sequence[int], names: Names
 def _result(
     routine: Routine, result: int, variables: Sequence[Variable], outputs: Sequence[int], catalog: CatalogSnapshot
 ) -> tuple[int, tuple[tuple[str, int, int], ...]]:
-    """(type of the result, its fields if it is a row whose fields are known)"""
+    """Return the result type, and its fields if it is a row type whose fields are known."""
     if len(outputs) > 1 or (outputs and result == oids.RECORD):
         fields = tuple((variables[slot].name, variables[slot].type, -1) for slot in outputs)
         return oids.RECORD, fields
@@ -227,7 +227,7 @@ def compiled_for(routine: Routine, use: CallSite, environment: BindEnvironment) 
 
 
 def _in_domain(routine: Routine, element: int) -> Routine:
-    """A polymorphic routine as if it had been declared with the domain `element` (0 for none)."""
+    """Return the routine with its polymorphic types resolved to the domain `element`, or unchanged if that is 0."""
     if not element:
         return routine
     parameters = tuple(replace(p, domain=p.domain or declared_domain(p.type_oid, element)) for p in routine.parameters)

@@ -1,7 +1,8 @@
-"""Implements OPEN, FETCH, MOVE and CLOSE in PL/pgSQL. Cursors belong to the session, so a caller can keep using them.
+"""Implements OPEN, FETCH, MOVE and CLOSE in PL/pgSQL.
 
-A cursor returns the rows as of its opening. OPEN reads all of them at once, unless the query has side effects, in which
-case they are produced as they are fetched. A bound cursor is one that was declared with its query.
+A cursor variable holds only the cursor's name. The cursor itself belongs to the session, so it can outlive the function
+that opened it. It returns the rows as of its opening. OPEN reads all of them at once, unless the query has side
+effects, in which case they are produced as they are fetched. A bound cursor is one that was declared with its query.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_stmt_open, exec_stmt_fetch).
 """

@@ -1,12 +1,13 @@
-"""Derives the effects (`bind/effects.py`) of a user-defined function from its body.
+"""Infers from its body what a user-defined function can do, such as read tables, write, or send notices.
 
-Functions are volatile by default, yet many are pure computations. Such a function should not force its statement to run
-row by row. The body is parsed but not bound, so a call is assumed to reach every function of that name in any schema.
+The result is a bit set of *effects* (`bind/effects.py`). The declared volatility is too coarse: functions are volatile
+by default, yet many only compute a value. Such a function should not force its statement to run row by row. The body is
+parsed but not bound, so a call is assumed to reach every function of that name in any schema.
 
 Each body is reduced to a cached `_Outline`: the effects of its own statements, and the names that it calls.
 `effects_of` combines the outlines of all routines that are reachable from the called one.
 
-Invariant: the summary is conservative. Anything that cannot be determined from the text has every effect.
+Invariant: the result is conservative. Anything that cannot be determined from the text has every effect.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ class _Outline:
     """The effects of its statements, without those of their calls."""
     called: set[str] = field(default_factory=set)
     selected: set[str] = field(default_factory=set)
-    """The names that follow a dot. Each is a field, or a call of a function of the row."""
+    """The names that follow a dot. `t.f` can be a field, or the function call `f(t)`."""
 
     def add_statement(self, node: Node) -> None:
         if next(iter(node)) not in _DATA_STATEMENTS:
@@ -94,7 +95,7 @@ class _Outline:
 
 
 class _Declarations:
-    """Replaces the catalog while the parser reads declarations."""
+    """Resolves the types of variable declarations for the parser without a catalog, and records their effects."""
 
     def __init__(self, outline: _Outline) -> None:
         self._outline = outline
@@ -161,7 +162,7 @@ def _direct(routine: Routine, routines: RoutineIndex) -> tuple[Effects, list[Rou
             found = COUNTED | outline.own
             if routine.result_domain or any(one.domain for one in routine.parameters):
                 found |= _BEHIND_A_RELATION
-            # Operators and casts can call these.
+            # Any operator or cast in the body might be implemented by one of these functions.
             callees += [one for one in routines.called() if one.id >= FIRST_USER_OID]
         elif outline.own:
             found = SNAPSHOT

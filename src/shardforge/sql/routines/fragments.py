@@ -53,7 +53,10 @@ ONLY_COUNTED: Final = -2
 
 @dataclass(slots=True, eq=False)
 class Value:
-    """The plan of an expression that is evaluated directly."""
+    """The plan of an expression that is evaluated directly.
+
+    `shapes` has the field names, types and collations that it assumes for each record variable, by slot.
+    """
 
     function: Function
     type: int
@@ -63,10 +66,10 @@ class Value:
     is_pure: bool = False
     """Whether it has no side effects. If so, `function` is generated code that takes the variables instead of a row."""
     type_collation: str = ""
-    """The collation of its domain."""
+    """The collation of the expression's domain."""
     domain: int = 0
     origins: dict[int, Sequence[Any]] = field(default_factory=dict)
-    """With `shapes`, what the plan assumes about record variables (`VariableResolver`)."""
+    """The query columns that it assumes each record variable came from, by slot (see `VariableResolver`)."""
 
 
 @dataclass(slots=True, eq=False)
@@ -98,10 +101,9 @@ class Rows:
     """
     count: int
     later: AsyncIterator[list[Any]] | None = None
-    """Batches that are produced on demand, used instead of `rows` if the limit was AS_FETCHED and the query has
-    effects.
+    """Batches that are produced on demand, instead of `rows`. The caller must close the iterator.
 
-    The caller must close the iterator.
+    It is set only if the row limit was AS_FETCHED and the query has side effects.
     """
     tag: str = ""
     """The command tag of a statement that returns no rows."""
@@ -120,7 +122,7 @@ def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
 
 
 def meaning_of(frame: Frame, fragment: Fragment) -> VariableResolver:
-    """The names in scope for a fragment of the running body."""
+    """Return the resolver for the variable names that are in scope for a fragment of the running body."""
     body = frame.body
     records = {slot: (v.names, v.types, v.collations) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
     columns = {slot: frame.values[slot].columns for slot in records}
@@ -282,7 +284,10 @@ def with_places(
     access: Access | None,
     prepare: Callable[..., Any],
 ) -> Any:
-    """Re-prepare a cursor's query with its row keys, if it is updatable by WHERE CURRENT OF."""
+    """Re-prepare a cursor's query so that it also returns each row's key, which WHERE CURRENT OF needs.
+
+    Returns `prepared` unchanged if the query is not updatable.
+    """
     statement = prepared.parsed()
     query = with_keys(statement.node, catalog, search_path)
     if query is statement.node:
@@ -292,7 +297,7 @@ def with_places(
         keyed = prepare(replace(statement, node=query), prepared.parameter_types, prepared.variables, part=str(keys))
         if access is not None:
             access.check(keyed.needs)
-    except QueryError:  # it has aggregates, or the user cannot read the keys
+    except QueryError:  # the query has aggregates, or the user cannot read the keys
         return prepared
     return keyed
 
@@ -325,7 +330,7 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
     if only_counted or prepared.kind != "select":
         most = 0
     elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
-        most = 0  # reading them eagerly is unobservable
+        most = 0  # without side effects, reading all rows now makes no difference
     outcome = frame.host.try_run(prepared, params)
     if outcome is not None and outcome.waits:
         outcome = await outcome.wait()

@@ -47,7 +47,7 @@ class Compiled:
     fragments: list[Fragment] = field(default_factory=list)
     """All SQL fragments of a PL/pgSQL body."""
     condition: Fragment | None = None
-    """WHEN of a trigger."""
+    """The WHEN condition, if this is the body of a trigger."""
     routine: Routine | None = None
     found: int = -1
     """Slot of FOUND."""
@@ -73,9 +73,9 @@ class Compiled:
     only_computes: bool = False
     """Whether `expression` reads nothing, changes nothing and calls no routine, so it can run without a statement."""
     fitting: Any = None
-    """The columns of the last statement, once they have been validated against the result type."""
+    """The output columns of an SQL body's last statement, cached once they are known to match the result type."""
     definition: Routine | None = None
-    """The descriptor that it was compiled from, if it is cached."""
+    """The routine's catalog descriptor at compile time. The cache compares it to detect a changed definition."""
     dependencies: Any = None
     """The catalog objects that its declarations and its `expression` depend on."""
 
@@ -112,7 +112,7 @@ class Frame:
         self.values: list[Any] = [*arguments, *[None] * (len(body.variables) - len(arguments))]
         self.given = ParameterContext(context, self.values)
         self.ready: dict[Fragment, Function] = {}
-        """The compiled expressions that generated code can call directly, without checking that their plans are valid.
+        """The compiled expressions that the body's generated Python code can call without revalidating their plans.
 
         Each has no side effects and returns its target type. `check_ready` clears them when plans may have become
         invalid.

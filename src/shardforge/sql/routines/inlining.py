@@ -3,10 +3,10 @@
     SELECT * FROM t WHERE belongs(owner, 7)   ->   SELECT * FROM t WHERE owner = 7
     SELECT * FROM items() WHERE id = 7        ->   SELECT * FROM (SELECT * FROM item) items WHERE id = 7
 
-A body is bound as its call would bind it: for the current user, with the session's search path, and with the collation
-of its arguments. The statement's catalog records those lookups, and the statement inherits the body's required
-privileges. A change to the function therefore invalidates the plan, and the statement's privilege checks, locks and
-audit lines cover the body's tables.
+A body is bound as a real call would bind it: for the current user, with the session's search path, and with the
+collation of its arguments. Its catalog lookups become dependencies of the calling statement, which also inherits the
+body's required privileges. A change to the function therefore invalidates the plan, and the statement's privilege
+checks, locks and audit lines cover the body's tables.
 
 Invariant: a call whose body has any error is not inlined, so the error is raised only if the call is executed.
 
@@ -46,7 +46,10 @@ from shardforge.sql.types.registry import is_row_type
 INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a catalog snapshot
 
 NODES_MAX: Final = 5_000
-"""Maximum number of nodes inlined into one statement. Functions that call others twice grow exponentially."""
+"""Maximum number of nodes inlined into one statement.
+
+Nested functions that each call the next one twice would otherwise expand exponentially.
+"""
 _COPIED_COST_MAX: Final = 10.0
 """Maximum cost, in operators, of an argument that inlining can duplicate."""
 _PASSING_NULL: Final = (
@@ -85,7 +88,7 @@ def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -
     inlining = _Inlining(bound, environment)
     try:
         made: tree.BoundStatement = inlining.within(bound, frozenset())
-    except _TooLargeError, RecursionError:  # inline nothing, since equal expressions must stay equal
+    except _TooLargeError, RecursionError:  # all or nothing, so that equal expressions stay equal
         return bound
     for own in inlining.taken.values():
         environment.needs.include(own.needs)
@@ -116,7 +119,7 @@ class _Inlining:
         self._note(bound)
 
     def _note(self, bound: object) -> None:
-        """Record the ids in use and the indexed functions of the statement, or of a query inlined into it."""
+        """Record the highest column and CTE ids in `bound`, and the functions that its tables' indexes use."""
         self._last_column = max(self._last_column, ColumnIds(bound).take())
         for node in walk.nodes(bound):
             if isinstance(node, tree.Cte):
@@ -126,7 +129,7 @@ class _Inlining:
                     self._indexed.update(oid for text in texts_of(table) for oid in routines_named(text))
 
     def within(self, value: Any, inside: frozenset[int]) -> Any:
-        """Apply the rule to a subtree. `inside` holds the functions from whose bodies it was inlined."""
+        """Apply the rule to a subtree. `inside` has the oids of the functions whose inlined bodies contain it."""
 
         def change(node: Any) -> Any:
             if type(node) is tree.Call:
@@ -173,9 +176,10 @@ class _Inlining:
         routine = None if call.proc in inside else _plain_routine(call, self._catalog)
         if routine is None or walk.has_set(call.args) or any(arg.type == oids.RECORD for arg in call.args):
             return None
-        if "\\" in routine.source and not routine.standard_body:  # plan keys omit standard_conforming_strings
+        # A cached plan would ignore standard_conforming_strings.
+        if "\\" in routine.source and not routine.standard_body:
             return None
-        # PostgreSQL evaluates constant arguments first, so they fail even if the body never uses them.
+        # Keep a call whose constant argument raises an error. PostgreSQL raises it even if the body never uses it.
         return None if any(map(is_computed, call.args)) and fails_when_planned(call.args) else routine
 
     def _compiled(self, routine: Routine, call: tree.Call) -> tuple[Compiled, BindEnvironment] | None:
@@ -234,7 +238,7 @@ class _Inlining:
             return None
         parts = list(walk.nodes(expression))
         uses = Counter(part.index for part in parts if isinstance(part, tree.Param))
-        # The volatility letters sort alphabetically: immutable, stable, volatile.
+        # The body must not be more volatile than declared. The letters i, s and v sort in that order.
         if any(isinstance(part, tree.Call) and part.volatile > routine.volatility for part in parts):
             return None
         if routine.strict and (len(uses) < len(call.args) or not all(map(_passes_null, parts))):
@@ -251,8 +255,8 @@ class _Inlining:
     def _scan(self, scan: tree.FunctionScan, inside: frozenset[int]) -> tree.Relation:
         """Inline a function in FROM.
 
-        Equal scans get the same result, because a subquery that was copied runs only once as long as its copies stay
-        equal.
+        Equal calls get the same subquery. A subquery that appears twice in the tree runs only once if its copies are
+        equal, and inlining must preserve that.
         """
         made = next((made for known, made in self._subqueries if known == scan), None)
         if made is None:

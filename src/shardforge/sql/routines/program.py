@@ -1,8 +1,9 @@
 """Compiles a PL/pgSQL body to Python: one coroutine per statement list, generated when it is first reached.
 
-Conditionals, loops and assignments become native Python statements. The others become calls into `statements`. An
-expression is bound when it is first reached, so it is a separate function. `value_of` checks that its plan is valid and
-adds it to `Frame.ready`, from which it is then called directly:
+Conditionals, loops and assignments become native Python statements. Other statements become calls into `statements`.
+SQL expressions are not part of the generated code, because each is bound only when it is first reached. Its first
+evaluation in a call goes through `value_of`, which validates its plan and adds its compiled function to `Frame.ready`.
+Later evaluations call that function directly. A FOR loop with one assignment becomes:
 
     for values[i] in numbers:
         frame.line = 3; frame.word = "at assignment"; yield_point()
@@ -73,7 +74,7 @@ class _Writer:
 
     def _body(self, body: syntax.Body) -> None:
         size = len(body) // PARTS_MAX + 1
-        if size > 1 and not self._is_full():  # a tree of calls, because a chain of them would overflow the stack
+        if size > 1 and not self._is_full():  # split evenly, as a long chain of calls would overflow the stack
             size = max(size, PARTS_MAX - 1)
             for start in range(0, len(body), size):
                 self._apart(body[start : start + size])

@@ -1,6 +1,8 @@
-"""Implements, in PL/pgSQL, the built-in functions that run a query passed as an argument.
+"""Implements, in PL/pgSQL, the built-in functions that run a query passed as text, such as ts_stat.
 
-The text search functions put the query after a UNION ALL, which checks the number and types of its columns.
+Written this way, they run the query with EXECUTE in the caller's session. `calls` looks them up in `PROVIDED` by oid.
+The text search functions append the query to an empty SELECT with UNION ALL, which checks the number and types of its
+columns.
 
 Source: PostgreSQL 15, src/backend/utils/adt/{tsvector_op,tsquery_rewrite}.c.
 """

@@ -1,5 +1,6 @@
-"""Runs Python functions in a separate process per session. Cancelling a call, such as an endless one, kills it.
+"""Runs user-defined Python functions in a child process (`python_program.py`), one per session.
 
+Cancelling a statement kills that process, so even an endless loop can be stopped. The next call starts a new process.
 Values are mapped as in PL/Python: numbers, booleans and bytes are native values, arrays are lists, rows are
 dictionaries, and everything else is text.
 
@@ -175,7 +176,7 @@ def from_python(value: Any, type_oid: int, context: EvalContext) -> Any:
 
 
 def _flat(value: list[Any]) -> tuple[list[Any], tuple[int, ...]]:
-    """(elements row-major, lengths). Raises: 2202E for lists of different lengths."""
+    """Flatten nested lists into (elements in row-major order, dimensions). Raises: 2202E if they are ragged."""
     if not value or not all(isinstance(item, list) for item in value):
         return value, (len(value),)
     parts = [_flat(item) for item in value]

@@ -67,7 +67,7 @@ async def do_raise(frame: Frame, statement: syntax.Raise) -> None:
         raise QueryError(message, state or "P0001", **fields)
     state = state or ("01000" if statement.level == "warning" else "00000")
     frame.host.notice(statement.level.upper(), state, message, **fields, context=frame.host.routines.call_stack())
-    frame.host.channels.speak()  # send it now, as it might report a long statement's progress
+    frame.host.channels.speak()  # send the notice now: it may report a long statement's progress
 
 
 async def do_assert(frame: Frame, statement: syntax.Assert) -> None:

@@ -111,7 +111,7 @@ class Reader:
         return self.text[start : self.before.end]
 
     def unexpected(self) -> QueryError:
-        """42601 at the next token."""
+        """Return a syntax error (42601) at the next token."""
         token = self.token
         if token.kind == "end":
             return QueryError("syntax error at end of input", "42601")
@@ -288,7 +288,7 @@ class Reader:
         return found, is_slice
 
     def into(self) -> Into:
-        """[STRICT] targets."""
+        """Read the `[STRICT] targets` that follow INTO."""
         strict = self.token.is_word("strict") and not self._tokens[self.at + 1].is_sign(",", ".", ";")
         if strict:
             self.at += 1

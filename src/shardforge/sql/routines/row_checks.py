@@ -1,5 +1,9 @@
 """Checks the field types and domains of a row that a routine assigns or returns.
 
+If a field of a row type is declared with a domain (CREATE DOMAIN), a row that a routine builds must satisfy that
+domain's constraints. `FieldDomains` compiles those checks once per type, and caches them for the session. `as_returned`
+checks that a returned row has exactly the field types that the function declares.
+
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (coerce_function_result_tuple, exec_move_row_from_fields).
 """
 
@@ -54,7 +58,7 @@ class FieldDomains:
     def check(self, row: Record, type_oid: int, columns: Sequence[OutputColumn | Column] = ()) -> None:
         """Check a row. `columns` describes it if it came from a query. Raises: 23502, 23514.
 
-        A column that already has the field's domain is not rechecked, because an outer join might have made it NULL.
+        A column that already has the field's domain is not rechecked, so that a NULL from an outer join is accepted.
         """
         for rule in self.rules(type_oid):
             column = columns[rule.place] if rule.domain and rule.place < len(columns) else None
@@ -67,7 +71,10 @@ class FieldDomains:
         return row.columns if row_type is None else fields_of(row_type)
 
     def check_field(self, row: Record, type_oid: int, place: int, domain: int = 0) -> None:
-        """Check the one field that was assigned, unless it has this `domain` already. Raises: 23502, 23514."""
+        """Check the field at `place` after an assignment, unless the value already had its domain.
+
+        Raises: 23502, 23514.
+        """
         for rule in self.rules(type_oid):
             if rule.place == place and not (domain and domain == rule.domain):
                 rule.check((), ParameterContext(self._host.context().eval, (row,)))

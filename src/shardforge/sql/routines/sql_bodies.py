@@ -1,8 +1,11 @@
 """Runs SQL functions and converts their results, with a fast path for bodies that are a single expression.
 
-PostgreSQL inlines such an expression, so an argument is evaluated only if the body needs it: `pick(n = 0, 0, 10 / n)`
-does not divide by zero. If `inlining` has left a call, for example one used in an index, the expression gets lazy
-arguments, which are evaluated on first use.
+The statements of a body run in order, and the rows of the last one become the result.
+
+PostgreSQL inlines a single-expression body, so an argument is evaluated only if the body needs it: if `pick` is a CASE,
+`pick(n = 0, 0, 10 / n)` does not divide by zero. The planner here (`inlining`) does not inline every such call, for
+example if an index uses the function. To get the same behaviour, those calls evaluate each argument on first use
+(`Arguments`).
 
 Source: PostgreSQL 15, src/backend/executor/functions.c; inline_function of optimizer/util/clauses.c.
 """
@@ -54,7 +57,10 @@ class Suspended:
 
 
 async def run_sql(frame: Frame) -> Any:
-    """Run a body: its value, or its rows when it returns a set, which may be `Suspended`. Raises: 42P13, 42804."""
+    """Run a body, and return its value, or its rows if it returns a set. Raises: 42P13, 42804.
+
+    If the rows are produced on demand, it returns a `Suspended` instead.
+    """
     body = frame.body
     found = Rows((), [], 0)
     wanted = AS_FETCHED if frame.on_demand else 0 if body.returns_set else 1

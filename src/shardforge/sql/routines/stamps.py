@@ -3,8 +3,9 @@
     BEGIN NEW.changed := now(); RETURN NEW; END   and   UPDATE t SET n = 1   ->   UPDATE t SET n = 1, changed = now()
 
 Such an assignment is called a stamp. `with_stamps` runs when an UPDATE is prepared, after binding. It appends the
-stamps to the SET list, and gives the statement a copy of its table without those triggers. Using a copy also prevents
-other tenants from copying the plan. They must not, because their triggers might call different functions.
+stamps to the SET list, and gives the statement a private copy of the table descriptor without those triggers. The
+private descriptor also keeps the plan from being reused for another tenant's table of the same structure, whose
+triggers might call different functions.
 
 Invariant: a stamp reads no row or variable, and has no side effects. It can read settings, so it is evaluated last.
 """
@@ -99,9 +100,10 @@ def _stamps_of(
 
 
 def _is_plain(routine: Routine) -> bool:
-    """Whether it is short PL/pgSQL that runs with its caller's role and settings.
+    """Whether the routine is short PL/pgSQL that runs with its caller's role and settings.
 
-    It must not contain a backslash, because plan keys omit standard_conforming_strings.
+    It must not contain a backslash, whose meaning depends on standard_conforming_strings. That setting is not part of
+    the plan cache's key.
     """
     is_readable = routine.language == "plpgsql" and len(routine.source) <= SOURCE_MAX and "\\" not in routine.source
     return is_readable and not routine.security_definer and not routine.settings
@@ -113,7 +115,10 @@ def _returns_new(statement: syntax.Statement) -> bool:
 
 
 def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> Stamp | None:
-    """The column and value of `NEW.column := time`. It is bound without variables, so using one is an error."""
+    """Return the stamp for `NEW.column := time`, or None for any other assignment.
+
+    The value is bound without variables, so a reference to a variable raises QueryError.
+    """
     target = assign.target
     column = next((one for one in table.columns if (one.name,) == target.fields and not one.dropped), None)
     if target.slot != _NEW or target.subscripts or column is None or column.hidden or column.domain or column.generated:
@@ -130,7 +135,7 @@ def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> Stamp
 
 
 def _is_time(value: Expression) -> bool:
-    """Whether built-in functions compute a value from the clock and from constants."""
+    """Whether a value is computed only from the current time and constants, by built-in functions."""
     if isinstance(value, tree.Relabel | tree.LengthCoercion):
         return _is_time(value.arg)
     if not isinstance(value, tree.Call) or value.proc >= FIRST_USER_OID:

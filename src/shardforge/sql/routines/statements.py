@@ -46,7 +46,7 @@ from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Array, Record
 
 PART: Final = "\0part"
-"""The name of an exception block's savepoint, which cannot be written in SQL."""
+"""The name of the savepoint of a block with exception handlers. No SQL name can collide with it."""
 _NOT_OTHERS: Final = ("57014", "P0004")
 """The errors that WHEN OTHERS does not catch: a cancelled statement and a failed assertion."""
 _OTHER_FIELDS: Final = "returned record type does not match expected record type"
@@ -131,7 +131,7 @@ async def _guarded(frame: Frame, statement: syntax.Block) -> Signal:
         try:
             raise error
         finally:
-            error = None  # its traceback references this frame
+            error = None  # avoid a cycle: its traceback references this Python frame
     host.count_failure(error)
     error.__traceback__ = None  # the traceback would keep the block's objects alive
     frame.values[statement.state_slot] = error.sqlstate
@@ -370,9 +370,10 @@ async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
 
 
 def _unless_refused_null(frame: Frame, domain: int, value: Any) -> Any:
-    """Return an element of a result set, checking it against the result's domain now if it is NULL.
+    """Return an element of a result set, first checking it against the result's domain if it is NULL.
 
-    A NULL passes if it already has that `domain`, which only the statement that produced it knows.
+    A NULL passes if its source already had that domain. The check cannot wait until the function returns, because only
+    the statement that produced the value knows the source's `domain`.
     """
     return in_domain(frame, frame.body.checked[0], None, domain) if value is None and frame.body.checked else value
 

@@ -1,6 +1,8 @@
 """Implements LANGUAGE internal and LANGUAGE c as aliases for built-in functions of PostgreSQL or its extensions.
 
-No library file is loaded. Applications use this to redeclare such a function, most often `unaccent` as IMMUTABLE.
+No library file is loaded. Instead, `call_of` finds the built-in function that has the given C symbol and signature, and
+generates an SQL body that calls it. Applications use this to redeclare a built-in function, most often `unaccent` as
+IMMUTABLE.
 
 Source: PostgreSQL 15, src/backend/commands/functioncmds.c (interpret_AS_clause), catalog/pg_proc.c.
 """

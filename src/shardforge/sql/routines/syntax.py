@@ -28,7 +28,7 @@ class Fragment:
     is_do: bool = False
     """Whether it is a DO, whose block can end the transaction if the enclosing body can."""
     assignment: str = ""
-    """The text of the assignment whose value it is, for error contexts."""
+    """If it is the right side of an assignment, the text of the whole assignment, for error contexts."""
     keyed: bool = False
     """Whether it is a cursor's query whose rows also carry their keys, for WHERE CURRENT OF (`bind.dml.current_of`)."""
     definition: Definition = BY_PATH
@@ -138,7 +138,7 @@ class ForRows(Statement):
 
 @dataclass(slots=True, eq=False)
 class Foreach(Statement):
-    """FOREACH over an array."""
+    """FOREACH over an array. `depth` is the number after SLICE, or 0."""
 
     label: str
     into: Into
@@ -149,7 +149,7 @@ class Foreach(Statement):
 
 @dataclass(slots=True, eq=False)
 class Exit(Statement):
-    """EXIT and CONTINUE."""
+    """EXIT, or CONTINUE if `again` is set."""
 
     again: bool
     label: str

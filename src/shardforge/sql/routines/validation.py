@@ -63,7 +63,7 @@ def check_polymorphic(results: Iterable[int], types: Sequence[int]) -> None:
 
 
 def _example(type_oid: int) -> int:
-    """An example of an actual type for a polymorphic type. Any other type is returned unchanged."""
+    """Return a concrete type to validate a polymorphic type with. Any other type is returned unchanged."""
     if type_oid in (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY):
         return type_by_oid(oids.INT4).array
     if type_oid in (oids.ANYRANGE, oids.ANYCOMPATIBLERANGE):
@@ -149,7 +149,10 @@ def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None
 
 
 def only_expression(body: Compiled, environment: BindEnvironment) -> Expression | None:
-    """Bind the body of a plain SQL function, if it is a single expression; else None."""
+    """Bind and return an SQL body that is a single expression.
+
+    Returns None for any other body, and for a function with SECURITY DEFINER or SET clauses.
+    """
     statement = None if body.returns_set else _only_select(body)
     query = {} if statement is None else statement.node["SelectStmt"]
     if statement is None or len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
@@ -164,7 +167,7 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
 
 
 def only_query(body: Compiled, environment: BindEnvironment) -> Query | None:
-    """Bind the body of a plain SQL function, if it is a single SELECT; else None."""
+    """Like `only_expression`, for a body that is a single SELECT."""
     statement = _only_select(body)
     if statement is None or "intoClause" in statement.node["SelectStmt"]:
         return None

@@ -1,11 +1,13 @@
 """Defines the variables and scopes of a routine's body, and resolves their names for the binder.
 
-A variable is a slot in the frame, and is the parameter `Param(slot)` of every expression and statement in the body. The
-fields of a row variable come from its type, and those of a `record` from its current value.
+Each variable has a slot, its index in the values of a call. The SQL in the body is bound with the variable as the
+parameter `Param(slot)`. The fields of a row variable come from its type, and those of a `record` from its current
+value.
 
-The shape of a `record` is the names, types and collations of its current fields, and an assignment can change it.
-`VariableResolver` therefore notes each shape that the binder relied on. `fragments` compares these with the current
-values before it reuses a plan, and binds the SQL again if they differ.
+The shape of a `record` is the names, types and collations of its current fields, and an assignment can change it. For
+example, `r.x` can be an integer in one loop iteration and text in the next. `VariableResolver` therefore notes each
+shape that the binder relied on. `fragments` compares these with the current values before it reuses a plan, and binds
+the SQL again if they differ.
 
 Source: PostgreSQL 15, src/pl/plpgsql/src/pl_comp.c (plpgsql_ns_lookup, resolve_column_ref).
 """
@@ -80,11 +82,14 @@ class Names:
     """The input parameters of a body in LANGUAGE sql."""
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
-        """Whether `f.a` means the parameter `a`, even if there is a parameter `f` with a field `a`."""
+        """Whether `f.a` names input parameter `a` of the SQL function `f`.
+
+        That reading takes precedence over field `a` of a parameter that is also named `f`.
+        """
         return len(names) > 1 and names[0] == self.label and names[1] in self.inputs
 
     def find(self, names: Sequence[str]) -> tuple[int, Sequence[str]] | None:
-        """(slot, fields that follow) of a dotted name."""
+        """Resolve a dotted name to (the variable's slot, the field names after it), or None."""
         scope: Names | None = self
         while scope is not None:
             slot = scope.slots.get(names[0])
@@ -158,7 +163,7 @@ class VariableResolver:
         return expression
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
-        """Whether `f.a` means the parameter `a`, even if there is a parameter `f` with a field `a`."""
+        """Whether `f.a` names input parameter `a` of the SQL function `f`. See `Names.is_labelled_input`."""
         return self._names.is_labelled_input(names)
 
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:

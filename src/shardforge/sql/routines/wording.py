@@ -39,7 +39,7 @@ def words_for(statement: syntax.Statement) -> str:
 
 
 def _variant(statement: syntax.Statement) -> str:
-    """The name of a statement that shares its class with another kind; otherwise ""."""
+    """The name of a statement whose node class covers several kinds, such as WHILE for `Loop`. Otherwise ""."""
     words = ""
     match statement:
         case syntax.Loop() if statement.condition is not None:
