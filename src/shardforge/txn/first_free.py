@@ -46,7 +46,8 @@ def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> 
 async def lock_first(transaction: Transaction, keys: list[bytes], strength: LockStrength, count: int) -> list[bool]:
     """Lock the first `count` free rows among the candidates. Return whether each key in a prefix of `keys` was locked.
 
-    The result ends at the last locked row, or before a row that needs `Transaction.lock`. Raises 57P03 and 40001.
+    The result ends once `count` rows are locked or the candidates run out, or before a row that needs
+    `Transaction.lock`. Raises 57P03 and 40001.
     """
     locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(keys[0])
     locks.enter(transaction, shard)

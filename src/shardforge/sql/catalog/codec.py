@@ -12,8 +12,9 @@
 
 Descriptors are msgpack maps keyed by field name, so older rows still decode after a field with a default is added.
 
-The version mark is one byte that names the oldest cluster version that reads the row correctly. Earlier releases reject
-the row, and therefore any backup that contains it. Rows written by 0.4.0 or earlier may have no mark.
+The version mark is one byte that names the oldest supported cluster version that reads the row correctly.
+Earlier releases reject the row, and therefore any backup that contains it.
+Rows written by 0.4.0 or earlier may have no mark.
 """
 
 from __future__ import annotations

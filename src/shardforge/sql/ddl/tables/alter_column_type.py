@@ -302,7 +302,10 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
 
 
 def _with_new_keys(ddl: Ddl, table: Table, changed: set[int]) -> Table:
-    """Give the table's indexes the current key encodings. Raises: 0A000 if an index cannot use its collation."""
+    """Give the table's indexes the current key encodings. Raises: 0A000 if an index cannot use its collation.
+
+    A primary key that now needs sort keys becomes a secondary index, and the table gets a hidden row id.
+    """
     table = replace(table, indexes=tuple(renewed(ddl, table, index) for index in table.indexes))
     for index in table.indexes:
         if not changed.isdisjoint(columns_of_index(table, index)):

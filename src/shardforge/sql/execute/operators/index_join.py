@@ -217,7 +217,7 @@ class _LookUps(Cursor):
         return out
 
     async def _have_partners(self, lefts: list[Row], spans: list[Bounds], owners: list[int]) -> list[bool]:
-        """Return whether each row has a match. Each round reads a larger batch for the rows that have none yet."""
+        """Return whether each row has a match. Rounds read growing batches, up to a cap, for rows without one."""
         join, run = self._join, self._run
         right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)
         met, most = [False] * len(lefts), 1

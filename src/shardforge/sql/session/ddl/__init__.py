@@ -6,4 +6,4 @@ leftovers    removes a node's in-memory entries for relations that no longer exi
 scripts      runs extension scripts
 """
 
-CALLS_MAY_YIELD = True  # callees may be preempted: this module serves only one client
+CALLS_MAY_YIELD = True  # callees may be preempted, anywhere in this package
