@@ -113,7 +113,9 @@ def regions(tmp_path: Path) -> Iterator[Regions]:
             undo.callback(writer.join)
         undo.callback(made.over.set)
         until(lambda: any(made.place.glob("*/manifest")))
-        assert "standby of" in made.type("Set it up")
+        assert "is a standby, and follows" in made.type("Set it up")
+        # The status names the destination only once the controller has started to apply its backups.
+        until(lambda: "standby of" in command_at(made.second, "cluster", "status").stdout)
         await_moment(made.second)
         yield made
 
