@@ -11,14 +11,12 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql import pgdata
-from shardforge.sql.bind.tree import Call, ColumnId, ColumnRef
 from shardforge.sql.catalog.descriptors import Column, Sharding, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit
-from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.functions.registry import implementation
-from shardforge.sql.plan.comparisons import GREATER_EQUAL
-from shardforge.sql.plan.paths.shapes import edge_limits
+from shardforge.sql.opclasses.base import Operator
+from shardforge.sql.opclasses.queries import Region
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.cube import cube_of
 from shardforge.sql.types.geometry import box_of
@@ -43,7 +41,7 @@ OPERATORS = [
 def space_over(oid: int) -> IndexSpace:
     columns = (Column(1, "id", oids.INT4), Column(2, "shape", oid))
     primary = Index(TableId(101), "t_pkey", 1, (IndexColumn(1),), unique=True, primary=True)
-    index = Index(TableId(102), "t_shape", 102, (IndexColumn(2),), method="gist")
+    index = Index(TableId(102), "t_shape", 102, (IndexColumn(2, type_oid=oid),), method="gist")
     layout = tuple((column.id, column.type_oid) for column in columns)
     return IndexSpace(Table(TableId(77), "t", 2200, columns, (primary, index), Sharding("range"), (layout,)), index)
 
@@ -68,16 +66,13 @@ def test_what_fulfils_a_condition_is_where_the_index_is_read(
     if not holds:
         return
     kept, given_value = values if kept_left else values[::-1]
-    kept_type, given_type = types if kept_left else types[::-1]
-    refs = tuple(ColumnRef(ColumnId(place), oid) for place, oid in enumerate(types))
-    condition = Call(row.oprcode, refs, oids.BOOL)
-    limits: dict[str, Limit] = {}
-    for _, strategy, edge in edge_limits(condition, lambda side: 1 if side == refs[0 if kept_left else 1] else None):
-        x = EXTENTS[given_type](given_value)[edge.side]
-        if strategy == GREATER_EQUAL:
-            limits["low"] = Limit(least(x), inclusive=True, of_right=edge.of_right)
-        else:
-            limits["high"] = Limit(greatest(x), inclusive=True)
-    space = space_over(kept_type)
+    space = space_over(types[0 if kept_left else 1])
+    strategy = space.classes[0].strategy(Operator(row.oprcode, 0 if kept_left else 1))
+    if strategy is None:
+        assert not kept_left
+        assert row.oprname in ("&<", "&>"), "only these have no commutator"
+        return
+    region = strategy.query(None, given_value)
+    assert isinstance(region, Region)
     key = space.plural_key((kept, 7), ())
-    assert any(start <= key < end for start, end in space.spans((), **limits))
+    assert any(start <= key < end for start, end in space.spans_in((), region.stretches, None))

@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from functools import lru_cache, partial
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from shardforge.encoding import storedtypes
 from shardforge.encoding.integer_keys import IntegerKeys
@@ -230,17 +230,14 @@ _PAYLOADS: Final[dict[str, Encode]] = {
 
 
 # Shapes have no SQL order, so a btree cannot index them. Other indexes sort them by width class, then by left edge.
-# Within a class, a shape that reaches a point starts at most the class's maximum width to the left of it.
 
-_WIDTHS: Final = tuple([8.0**power for power in range(-8, 12)])
+SHAPE_WIDTHS: Final = tuple([8.0**power for power in range(-8, 12)])
 """The maximum widths of the classes, excluding the first (points) and the last (unbounded)."""
 
 
-class LeftEdge(NamedTuple):
-    """A search bound used instead of a shape: the key prefix of all shapes in a width class with this left edge."""
-
-    width_class: int
-    x: float
+def shape_prefix(width_class: int, left: float) -> bytes:
+    """The prefix of the keys of all shapes in a width class that have this left edge."""
+    return bytes((width_class,)) + _float(left)
 
 
 def _floats(*numbers: float) -> bytes:
@@ -257,13 +254,21 @@ def _circle(circle: Any) -> tuple[float, float, bytes]:
     return x - radius, x + radius, _floats(x, y, radius)
 
 
-def _polygon(polygon: Any) -> tuple[float, float, bytes]:
-    left, right, digest = math.inf, -math.inf, hashlib.sha256()
+def polygon_edges(polygon: Any) -> tuple[float, float]:
+    """The minimum and maximum x coordinate of a polygon."""
+    left, right = math.inf, -math.inf
     for part in parts(polygon):
-        digest.update(struct.pack(f"<{2 * len(part)}d", *chain.from_iterable(part)))
         for x, _ in part:
             left = min(left, x)
             right = x if x != x else max(right, x)  # NaN sorts highest, and max(NaN, x) keeps it
+    return left, right
+
+
+def _polygon(polygon: Any) -> tuple[float, float, bytes]:
+    digest = hashlib.sha256()
+    for part in parts(polygon):
+        digest.update(struct.pack(f"<{2 * len(part)}d", *chain.from_iterable(part)))
+    left, right = polygon_edges(polygon)
     return left, right, digest.digest()
 
 
@@ -286,23 +291,15 @@ _SHAPES: Final[dict[str, Callable[[Any], tuple[float, float, bytes]]]] = {
 
 
 def _shape(parts_of: Callable[[Any], tuple[float, float, bytes]], shape: Any) -> bytes:
-    if isinstance(shape, LeftEdge):
-        return bytes((shape.width_class,)) + _float(shape.x)
     left, right, rest = parts_of(shape)
-    return bytes((_width_class(left, right),)) + _float(left) + rest
+    return shape_prefix(_width_class(left, right), left) + rest
 
 
 def _width_class(left: float, right: float) -> int:
     if left == right or left != left:
         return 0
     width = right - left
-    return len(_WIDTHS) + 1 if width != width else bisect_left(_WIDTHS, width) + 1
-
-
-def width_classes(oid: int) -> tuple[float, ...]:
-    """The maximum width of each class in which an index stores values of the type. Points are in the first."""
-    kind = kind_of(oid)
-    return (0.0, *_WIDTHS, math.inf) if kind in _SHAPES and kind != "point" else (0.0,)
+    return len(SHAPE_WIDTHS) + 1 if width != width else bisect_left(SHAPE_WIDTHS, width) + 1
 
 
 def _array(element: Encode, value: Any) -> bytes:

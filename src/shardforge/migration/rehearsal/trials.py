@@ -27,7 +27,7 @@ from shardforge.migration.rehearsal.snapshots import Snapshots
 from shardforge.migration.rehearsal.speed import Stopwatch, patience_seconds
 from shardforge.migration.rehearsal.traits import Trait, Traits
 from shardforge.migration.rehearsal.workload import Sample
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.indexes import VECTOR_METHODS
 from shardforge.sql.parse import Node, deparse_statement, parse
 from shardforge.sql.types import oids
 
@@ -164,7 +164,7 @@ class Trial:
             return "the result is random"
         if any(one.kind == "S" for one in relations):
             return "sequences are set only at the cutover"
-        if any(one.method in NEAREST for one in relations) and _DISTANCE.search(self._sample.text):
+        if any(one.method in VECTOR_METHODS for one in relations) and _DISTANCE.search(self._sample.text):
             return "a vector index returns approximate results"
         return ""
 

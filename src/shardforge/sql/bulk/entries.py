@@ -208,7 +208,7 @@ class EntryMaker:
         return keys, row_keys, unique
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
-        if any(part.grouped for part in self._index.columns):
+        if any(one.own_keys for one in self._space.classes):
             return self._one_by_one(block, with_primary=with_primary)
         placing = self._own
         columns = placing + self._primary if with_primary else placing
@@ -227,7 +227,7 @@ class EntryMaker:
         return _joined([*head, *(_encoded(block, column) for column in columns)], count)
 
     def _one_by_one(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
-        """Use the index's row-at-a-time encoder, because networks and ranges are encoded individually anyway."""
+        """Use the index's row-at-a-time encoder, because a class computes its own keys one at a time anyway."""
         space = self._space
         parts = self._own + self._primary if with_primary else self._own
         encode = space.plural_key if with_primary else space.unique_key

@@ -19,8 +19,7 @@ from shardforge.sql.bulk.entries import NOTHING_COMPUTED, EntryMaker, indexed_va
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.operator_classes import term_classes
-from shardforge.sql.functions.inverted import term_class
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.storage.rows.rowblocks import Column, Mask, binary, no_rows
 
 
@@ -30,8 +29,8 @@ class TermMaker:
     def __init__(self, table: Table, index: Index) -> None:
         self._table = table
         self._parts = index.columns
-        self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)]
         space = IndexSpace(table, index)
+        self._terms = [one.keys for one in space.classes]
         self._heads = [space.term_keys(number) for number in range(len(self._terms))]
         self._primary = parts_of(table, table.indexes[0])
 
@@ -71,4 +70,4 @@ class TermMaker:
 
 def maker_of(table: Table, index: Index) -> EntryMaker | TermMaker:
     """Return the entry encoder for an index."""
-    return TermMaker(table, index) if index.inverted else EntryMaker(table, index)
+    return TermMaker(table, index) if is_inverted(index) else EntryMaker(table, index)

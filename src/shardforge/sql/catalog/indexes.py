@@ -22,6 +22,7 @@ from shardforge.versions import ClusterVersion, Declared
 KEYS_CHANGED: Final = 7
 """The first revision in which citext and trigram keys fold U+0130 to i, and trigram words include vowel signs."""
 TRIGRAM_CLASSES: Final = ("gin_trgm_ops", "gist_trgm_ops")
+VECTOR_METHODS: Final = ("ivfflat", "hnsw")
 
 
 def may_hold_citext(type_oid: int) -> bool:
@@ -55,7 +56,7 @@ class IndexColumn(msgspec.Struct, frozen=True):
     digest: str = ""
     """The digest of the ICU library that produced the keys for either order. Releases up to 0.4.0 stored none."""
     grouped: bool = False
-    """Whether entries are grouped by network or by range width (see `regions`). At most one column is grouped."""
+    """Whether entries are grouped by network or by range width (see `opclasses`). At most one column is grouped."""
     sorted_terms: bool = False
     """Whether btree_gin terms start with the value's prefix. Otherwise the term of a long value is only its digest."""
     key_revision: KeyRevision = 0
@@ -80,14 +81,6 @@ class IndexColumn(msgspec.Struct, frozen=True):
     def recorded_order(self) -> str:
         """The name of `order`, including the library digest."""
         return self.order and with_digest(self.order, self.digest)
-
-
-TERM_TYPES: Final = frozenset({1007, 3614, 14300, 14600})
-"""integer[], tsvector, hstore and ltree, whose default GiST classes index the elements of a value."""
-
-
-NEAREST: Final = ("ivfflat", "hnsw")
-"""The access methods of the vector extension. Their indexes store no entries; `sql.vectors` holds them in memory."""
 
 
 class Index(msgspec.Struct, frozen=True):
@@ -183,19 +176,14 @@ class Index(msgspec.Struct, frozen=True):
         return self.is_computable and all(map(is_available, self.recorded_orders))
 
     @property
-    def inverted(self) -> bool:
-        """Whether the index is inverted: its entries are terms extracted from values, and a row can have many.
-
-        A GiST index is inverted if GIN has a corresponding operator class. Otherwise it is ordered by its columns.
-        """
-        if self.method != "gist":
-            return self.method in ("gin", *NEAREST)
-        return any(p.type_oid in TERM_TYPES or p.operator_class == "gist_trgm_ops" for p in self.columns)
+    def in_memory(self) -> bool:
+        """Whether it is a vector index, which stores no entries. `sql.vectors` holds such an index in memory."""
+        return self.method in VECTOR_METHODS
 
     @property
     def needs_backfill(self) -> bool:
         """Whether building it scans the table, either to write entries or to raise errors from its expressions."""
-        return self.method not in NEAREST or self.predicate is not None or self.columns[0].expression is not None
+        return not self.in_memory or self.predicate is not None or self.columns[0].expression is not None
 
     @property
     def plain(self) -> bool:

@@ -7,7 +7,7 @@
 The primary index stores the rows. A secondary entry stores the row's key, and its own key ends with the primary key if
 the index is not unique or the entry contains a NULL.
 A column with a collation `order` is stored as a sort key, except in the shard key; callers always pass the strings. A
-`grouped` network or range column is encoded by `regions`; the bucket depends on its group and the preceding columns.
+class with `own_keys` encodes its column itself. The bucket depends on the first such key's group and earlier columns.
 
 Colocated keys sort by shard key first, so a table's keys are interleaved with those of other tables. `owner` recognizes
 the table's keys, and `onward` lets a scan skip from one shard key to the next (`Reader.scan_index`).
@@ -15,7 +15,6 @@ the table's keys, and `onward` lets a scan skip from one shard key to the next (
 
 from __future__ import annotations
 
-import math
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, lru_cache, partial
@@ -36,9 +35,9 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
-from shardforge.sql.catalog.regions import RegionKeys, region_keys
-from shardforge.sql.catalog.regions.ranges import RangeKeys
-from shardforge.sql.catalog.regions.stretches import Stretch
+from shardforge.sql.catalog.operator_classes import index_layout
+from shardforge.sql.opclasses.base import OperatorClass
+from shardforge.sql.opclasses.queries import Region, Stretch, Term, united
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 
@@ -46,7 +45,6 @@ type Values = Sequence[Any]
 
 _VALUES_START: Final = b"\x02"
 _VALUES_END: Final = b"\x03"
-_ROUNDED_UP: Final = 1 + 1e-9
 _pack_place = struct.Struct(">II").pack
 
 
@@ -55,8 +53,6 @@ class Limit(NamedTuple):
 
     value: Any
     inclusive: bool
-    of_right: bool = False
-    """Whether the bound applies to a geometric value's right edge instead of its left. Such a bound is a number."""
     more: tuple[Any, ...] = ()
     """Bounds on the following columns, which have the same sort direction. None of them is NULL."""
 
@@ -92,9 +88,9 @@ _TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTE
 """The key columns of an inverted index: the number of the indexed column, and the term."""
 
 
-def _key_type(table: Table, part: IndexColumn) -> int:
-    """The type of the value that keys store for a column, which may be a sort key or a region key."""
-    if part.grouped:
+def _key_type(table: Table, part: IndexColumn, operator_class: OperatorClass) -> int:
+    """The type of the value that keys store for a column, which may be a sort key or the class's own key."""
+    if operator_class.own_keys:
         return _BYTEA
     return key_type(encoded_type(table, part)) if part.order or part.sort_keys else encoded_type(table, part)
 
@@ -125,8 +121,11 @@ def has_older_entries(table: Table, index: Index) -> bool:
 
 def key_columns(table: Table, index: Index) -> list[KeyColumn]:
     """(type, descending, nulls first) of each index column."""
-    parts = _TERM_PARTS if index.inverted else index.columns
-    return [(_key_type(table, part), part.descending, part.nulls_first) for part in parts]
+    layout = index_layout(index)
+    if layout.inverted:
+        return [(part.type_oid, False, False) for part in _TERM_PARTS]
+    pairs = zip(index.columns, layout.classes, strict=True)
+    return [(_key_type(table, part, own), part.descending, part.nulls_first) for part, own in pairs]
 
 
 def equal_places(index: Index) -> list[int]:
@@ -140,7 +139,7 @@ def guard_of(index: Index) -> Index:
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))
-    return replace(index, number=index.constraint_oid, columns=columns)
+    return replace(index, number=index.constraint_oid, columns=columns, method="btree")
 
 
 def is_misplaced(table: Table, index: Index) -> bool:
@@ -180,29 +179,29 @@ class IndexSpace:
         self.table = table
         self.index = index
         self.columns = key_columns(table, index)
-        self._has_shapes = any(keys.is_shape(oid) for oid, _, _ in self.columns)
+        layout = index_layout(index)
+        self.classes, self.inverted = layout.classes, layout.inverted
         self._number = storage_number(table)
         self._primary = key_columns(table, table.indexes[0])
         self._all = self.columns + self._primary
         """The columns of an entry that ends with the primary key."""
-        parts = (*(_TERM_PARTS if index.inverted else index.columns), *table.indexes[0].columns)
+        parts = (*(_TERM_PARTS if self.inverted else index.columns), *table.indexes[0].columns)
         self._keyed: Callable[[Values], Values] | None = None
         """Replaces the strings among leading values of `_all` by sort keys. None if no column needs converting."""
         if any(part.order for part in parts):
             self._keyed = keys_in(
                 [part.recorded_order for part in parts], [encoded_type(table, part) for part in parts]
             )
-        own = () if index.inverted else index.columns
-        self.regions = [region_keys(encoded_type(table, part), grouped=part.grouped) for part in own]
-        """The region key encoder of each index column that has one."""
-        self._grouped: RegionKeys | None = None
+        self._grouped: OperatorClass | None = None
+        """The class of the first column that has own keys."""
         self.placing = len(self.columns)
         """The number of leading columns that determine the bucket."""
-        for place, (part, known) in enumerate(zip(own, self.regions, strict=True)):
-            if part.grouped and known is not None:
-                self._grouped, self.placing = known, place + 1
-                self._keyed = partial(_with_key_at, place, known.key, self._keyed or tuple)
-        ids = [] if index.inverted or index.scattered else [part.column_id for part in index.columns]
+        for place, own in enumerate(() if self.inverted else self.classes):
+            if own.own_keys:
+                self._keyed = partial(_with_key_at, place, own.key, self._keyed or tuple)
+                if self._grouped is None:
+                    self._grouped, self.placing = own, place + 1
+        ids = [] if self.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
         """The shard key's columns, if they prefix the keys."""
@@ -240,7 +239,7 @@ class IndexSpace:
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed
         own = self.index.columns
-        if keyed is None or not (with_primary or any(part.order or part.grouped for part in own)):
+        if keyed is None or not (with_primary or self._grouped or any(part.order for part in own)):
             return encode
         if len(own) == 1 and own[0].order and not with_primary:  # lookup by one string is the common case
             key = value_key(own[0].recorded_order, encoded_type(self.table, own[0]))
@@ -271,8 +270,6 @@ class IndexSpace:
         index = self.index
         if index.unique or index.primary or index.method != "btree":
             return index.columns
-        if self._has_shapes or any(keys.is_shape(oid) for oid, _, _ in self._primary):
-            return index.columns
         return index.columns + self.table.indexes[0].columns
 
     def spans(
@@ -299,16 +296,10 @@ class IndexSpace:
             if encode is not None:
                 start = encode(equal if self._keyed is None else self._keyed(equal))
                 return [(start, prefix_end(start))]
-        elif len(equal) + 1 == self.placing and isinstance(self._grouped, RangeKeys):  # for exclusion constraints
-            ends = [None if limit is None else limit.value for limit in (low, high)]
-            return self.spans_in(equal, list(self._grouped.between(*ends)), shard)
-        if self._has_shapes:
-            limits = self._limits(equal, low, high)
-            return [span for pair in limits for span in self._spans(equal, *pair, shard, not_null=not_null)]
         return self._spans(equal, low, high, shard, not_null=not_null)
 
     def spans_in(self, equal: Values, stretches: Sequence[Stretch], shard: Values | None) -> list[Bounds]:
-        """The spans of entries whose leading columns equal `equal` and whose next is in `stretches` (see `regions`)."""
+        """The spans of entries whose leading columns equal `equal` and whose next has a key in `stretches`."""
         if self._keyed is not None:
             equal = self._keyed(equal)
         head = self._suffix(equal, None, None, not_null=False)[0] + _VALUES_START
@@ -347,34 +338,22 @@ class IndexSpace:
             for prefix in self._prefixes(equal, shard)
         ]
 
-    def _limits(self, equal: Values, low: Limit | None, high: Limit | None) -> list[tuple[Limit | None, Limit | None]]:
-        """The (low, high) pairs to scan. A geometric column is keyed by width class, so it needs a pair per class."""
-        following = next((place for place in self._places(equal, limited=False) if place >= len(equal)), None)
-        if following is None or (low is None and high is None) or not keys.is_shape(self.columns[following][0]):
-            return [(low, high)]
-        low, high = low or Limit(-math.inf, True), high or Limit(math.nan, True)
-        found: list[tuple[Limit | None, Limit | None]] = []
-        for number, width in enumerate(keys.width_classes(self.columns[following][0])):
-            left = low.value - width * _ROUNDED_UP if low.of_right else low.value
-            found.append(
-                (
-                    Limit(keys.LeftEdge(number, left), low.inclusive),
-                    Limit(keys.LeftEdge(number, high.value), high.inclusive),
-                )
-            )
-        return found
-
     def _places(self, equal: Values, *, limited: bool) -> Sequence[int]:
         """The positions of the columns after the key prefix. Primary key columns count only if a limit is on them."""
         own = len(self.columns)
         count = len(self._all) if limited and len(equal) >= own else own
         return range(count) if self.kind != "colocated" else [*self._rest, *range(own, count)]
 
-    def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Bounds]:
-        """The spans of entries whose leading columns equal `equal` and whose next column, a bytea, has a prefix."""
-        escaped = beginning.replace(b"\x00", b"\x00\xff")
-        start = keys.key_encoder(self.columns[: len(equal)])(equal) + _VALUES_START + escaped
-        return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(equal, None)]
+    def term_spans(self, query: Term | Region) -> list[Bounds]:
+        """The spans of the entries of an inverted index that a key query matches."""
+        column = (query.column,)
+        if isinstance(query, Region):
+            limits = [(Limit(one.start, True), Limit(one.end, False)) for one in query.stretches]
+            return united([span for low, high in each(limits) for span in self.spans(column, low, high)])
+        if not query.prefix:
+            return self.spans((query.column, query.text))
+        start = keys.key_encoder(self.columns[:1])(column) + _VALUES_START + query.text.replace(b"\x00", b"\x00\xff")
+        return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(column, None)]
 
     def _prefixes(self, equal: Values, shard: Values | None) -> Sequence[bytes]:
         number, index = self._number, self.index.number
@@ -450,7 +429,7 @@ class IndexSpace:
 
     def told(self) -> list[tuple[int, int]]:
         """The leading columns that can be decoded from a key, as (attnum or -1 for an expression, encoding form)."""
-        if self.kind == "colocated" or self.index.inverted:
+        if self.kind == "colocated" or self.inverted:
             return []
         parts = self.index.columns
         columns = zip(parts, self.columns, strict=True)

@@ -1,24 +1,25 @@
 """Resolves the operator class of an index column: its type's default, or the one that the user named.
 
+`class_of` finds the row of pg_opclass, and `index_layout` the implementations (`sql.opclasses`) of an index's classes.
+
 Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ResolveOpClass, GetDefaultOpClass).
 """
 
 from __future__ import annotations
 
-from functools import cache
-from typing import Final
+from functools import cache, lru_cache
+from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.extensions import EVERY
-from shardforge.sql.catalog.indexes import TRIGRAM_CLASSES, Index, IndexColumn, key_oid
+from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
+from shardforge.sql.opclasses.base import IndexedType, OperatorClass
+from shardforge.sql.opclasses.registry import class_of_type, named_class
+from shardforge.sql.opclasses.terms import ScalarTerms
 from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 
-FORMER_TRIGRAMS: Final = "trigrams of 0.6.0"
-"""The name that `term_classes` reports for a pg_trgm column whose keys have the encoding of release 0.6.0."""
-SORTED: Final = "sorted"
-"""The class name used for an inverted index column that has `sorted_terms`."""
 ACCESS_METHODS: Final = {
     "btree": 403,
     "hash": 405,
@@ -119,13 +120,41 @@ def compares_as(name: str, method: str, part: IndexColumn) -> bool:
     return any(row.opcname == name for row in alike)
 
 
-def term_classes(index: Index) -> list[tuple[str, int]]:
-    """The (class name, type) of each column of an inverted index."""
-    found = []
-    for part in index.columns:
-        known = class_of(index.method, part)
-        assert known is not None, "an index column has a class"
-        name = SORTED if part.sorted_terms else known.opcname
-        is_former = name in TRIGRAM_CLASSES and part.has_older_keys
-        found.append((FORMER_TRIGRAMS if is_former else name, key_oid(part.type_oid, part.key_revision)))
-    return found
+class IndexLayout(NamedTuple):
+    """The implementation of each column's class, and how their keys are arranged in entries."""
+
+    classes: tuple[OperatorClass, ...]
+    inverted: bool = False
+    """Whether each key of each column has an entry of its own. Otherwise a row has one entry for all columns."""
+
+
+def index_layout(index: Index) -> IndexLayout:
+    """The layout of an index."""
+    return _layout(index.method, index.columns)
+
+
+def is_inverted(index: Index) -> bool:
+    """Whether a row has an entry for each term of its values, instead of a single entry."""
+    return index.method != "btree" and index_layout(index).inverted
+
+
+def registered_class(method: str, part: IndexColumn) -> OperatorClass | None:
+    """The implementation of a column's class, if it is selected by name and not by the column's type."""
+    row = None if method in ("btree", "hash") else class_of(method, part)
+    if row is None:
+        return None
+    return named_class(IndexedType(row.opcname, key_oid(part.type_oid, part.key_revision), part.has_older_keys))
+
+
+@lru_cache(maxsize=4096)
+def _layout(method: str, columns: tuple[IndexColumn, ...]) -> IndexLayout:
+    named = [registered_class(method, part) for part in columns]
+    inverted = method == "gin" or any(one is not None and one.many_keys for one in named)
+
+    def by_type(part: IndexColumn) -> OperatorClass:
+        oid = key_oid(part.type_oid, part.key_revision)
+        return (
+            ScalarTerms(oid, sorted_terms=part.sorted_terms) if inverted else class_of_type(oid, grouped=part.grouped)
+        )
+
+    return IndexLayout(tuple([one or by_type(part) for one, part in zip(named, columns, strict=True)]), inverted)

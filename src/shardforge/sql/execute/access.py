@@ -15,11 +15,12 @@ from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import Limit
-from shardforge.sql.catalog.regions.stretches import united
 from shardforge.sql.execute.ctids import CtidSpans
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.plan.accesses import Access, Bound, Match, Region
+from shardforge.sql.execute.searches import Searches, stretches_of
+from shardforge.sql.opclasses.queries import united
+from shardforge.sql.plan.accesses import CTID, Access, Bound, Match
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.txn.remote_filter import filter_of_owner
 
@@ -45,9 +46,9 @@ class AccessReader:
         self._low = self._bound(access.low, layout)
         self._high = self._bound(access.high, layout)
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
-        region = access.region
-        self._operand = None if region is None else compile_expression(region.value, layout)
-        self._ctids = CtidSpans(table) if region is not None and region.relation == "same row" else None
+        is_by_ctid = bool(access.region) and access.region[0].column == CTID
+        self._ctids = CtidSpans(table, access.region[0], layout) if is_by_ctid else None
+        self._region = Searches(self.space, access.region, layout) if access.region and not is_by_ctid else None
         may_be_whole = access.whole or self._ctids is not None
         self.owns = self.space.owner() if may_be_whole else None
         self.sieve = filter_of_owner(self.space) if may_be_whole else None
@@ -82,11 +83,11 @@ class AccessReader:
     def _bound(bound: Bound | None, layout: Layout) -> Function | None:
         if bound is None:
             return None
-        function, inclusive, of_right = compile_expression(bound.expression, layout), bound.inclusive, bound.of_right
+        function, inclusive = compile_expression(bound.expression, layout), bound.inclusive
         if not bound.more:
-            return lambda row, ctx: Limit(function(row, ctx), inclusive, of_right)
+            return lambda row, ctx: Limit(function(row, ctx), inclusive)
         more = [compile_expression(value, layout) for value in bound.more]
-        return lambda row, ctx: Limit(function(row, ctx), inclusive, False, _before_null(more, row, ctx))
+        return lambda row, ctx: Limit(function(row, ctx), inclusive, _before_null(more, row, ctx))
 
     def arms_for(self, row: Any, ctx: Any) -> list[AccessReader]:
         """Return the arms of a union that can match rows in this execution."""
@@ -133,8 +134,10 @@ class AccessReader:
         """Return the spans of a non-point access, without duplicates."""
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
-        if self.access.region is not None:
-            return united(self._spans_in(self.access.region, row, ctx))
+        if self._ctids is not None:
+            return united(self._ctids.spans(row, ctx))
+        if self._region is not None:
+            return united(self._spans_in(self._region, row, ctx))
         if not self._has_lists:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
@@ -157,18 +160,11 @@ class AccessReader:
         """Whether one of the values is NULL in a condition other than IS NULL, so that no row can match."""
         return None in values and sum([value is None for value in values]) > self._nulls
 
-    def _spans_in(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
-        """Return the spans for a predicate on a range, an inet value or a ctid (a `Region`). They can overlap."""
-        assert self._operand is not None, "a region has one"
-        given = self._operand(row, ctx)
-        if given is None:
+    def _spans_in(self, region: Searches, row: Any, ctx: Any) -> list[Bounds]:
+        """Return the spans for the searches on the column after the equalities. They can overlap."""
+        stretches = stretches_of(region.lookups(row, ctx), ctx)
+        if not stretches:
             return []
-        operands = [one for one in each(given.elements) if one is not None] if region.many else [given]
-        if self._ctids is not None:
-            return self._ctids.of(operands)
-        keys = self.space.regions[len(self._matches)]
-        assert keys is not None, "the planner has chosen a column with regions"
-        stretches = [stretch for one in each(operands) for stretch in keys.stretches(region.relation, one)]
         shard = self._shard_values(row, ctx)
         spans: list[Bounds] = []
         for values in each(self._combinations(row, ctx)):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
@@ -42,6 +43,7 @@ from shardforge.sql.execute.operators.nearest_texts import NearestTexts
 from shardforge.sql.execute.operators.streamed_windows import StreamedWindow
 from shardforge.sql.execute.operators.ties import ByTies, Stretch
 from shardforge.sql.execute.rows import row_key_function
+from shardforge.sql.opclasses.base import Radius
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.nodes import Node
 
@@ -85,8 +87,9 @@ class Compiler:
         match node:
             case nodes.TableScan():
                 return self._scan(node)
-            case nodes.NearestScan(index=index):
-                return NearestTexts(node) if index.inverted else NearestRows(node)
+            case nodes.NearestScan(index=index, search=search):
+                distance = index_layout(index).classes[search.column].distance(search.operator)
+                return NearestRows(node, distance) if isinstance(distance, Radius) else NearestTexts(node)
             case nodes.VectorScan(scan=scan, race=race):
                 from shardforge.sql.execute.operators.nearest_vectors import VectorRows  # loads numpy
 

@@ -7,21 +7,25 @@ must read every row whose ctid is a digest.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from typing import Any
 
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.keyspace import Limit, column_of, ctid_column, table_finder
+from shardforge.sql.execute.expressions import Layout, compile_expression
+from shardforge.sql.execute.searches import operands_of
+from shardforge.sql.plan.accesses import Search
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
-from shardforge.sql.types.tid import NUMBER_MAX, Tid
+from shardforge.sql.types.tid import NUMBER_MAX
 
 
 class CtidSpans:
     """Finds the spans for ctids of one table. The table's `ctid_column`, if any, must determine a row's entire key."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, search: Search, layout: Layout) -> None:
+        self._search, self._value = search, compile_expression(search.value, layout)
         space = self._space = space_of(table, table.indexes[0])
         self._table_of = table_finder([table])
         number = ctid_column(table)
@@ -35,11 +39,11 @@ class CtidSpans:
             if column_of(table, number).type_oid == oids.INT8:
                 self._digested += space.spans(low=Limit(NUMBER_MAX, inclusive=False))
 
-    def of(self, ctids: Iterable[Tid]) -> list[Bounds]:
-        """Return spans that contain the rows with these ctids. The spans can overlap."""
+    def spans(self, row: Any, ctx: Any) -> list[Bounds]:
+        """Return spans that contain the rows with the ctids of the search. The spans can overlap."""
         keys: list[bytes] = []
         may_be_digest = False
-        for ctid in ctids:
+        for ctid in operands_of(self._search, self._value(row, ctx)):
             yield_point()
             if not ctid.key:
                 may_be_digest |= ctid.key is None

@@ -1,7 +1,7 @@
 """Finds rows through an inverted (GIN) index, for table scans.
 
 The index has one entry for each *term* of a row, such as an array element or a lexeme. A search condition becomes a
-`TermQuery`: a term, or a Boolean combination of terms. For `a AND b`, the entries of both terms are scanned in
+`KeyQuery`: a term, or a Boolean combination of terms. For `a AND b`, the entries of both terms are scanned in
 lockstep. The rarer term is exhausted first, and gives the candidate rows. The other is read to its end and intersected
 only if many candidates remain. The table scan rechecks the condition on each candidate.
 """
@@ -13,13 +13,13 @@ from typing import Any, Final
 
 from shardforge import limits
 from shardforge.ids import Bounds
-from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import BATCH_ROWS, Run
-from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.functions.inverted import Between, Some, Term, TermQuery, either, every, term_class
-from shardforge.sql.plan.accesses import Access, Search
+from shardforge.sql.execute.expressions import Layout
+from shardforge.sql.execute.searches import Searches, term_query
+from shardforge.sql.opclasses.queries import KeyQuery, Some
+from shardforge.sql.plan.accesses import Access
 from shardforge.txn.scan import Scan
 
 FEW: Final = limits.declare(__name__, "FEW", 200, small=2)
@@ -37,34 +37,23 @@ class InvertedReader:
     def __init__(self, table: Table, access: Access, layout: Layout) -> None:
         self.rows = IndexSpace(table, table.indexes[0])
         self._space = IndexSpace(table, access.index)
-        self._searches = [(search, compile_expression(search.value, layout)) for search in access.searches]
+        self._searches = Searches(self._space, access.searches, layout)
         only = access.searches[0] if len(access.searches) == 1 and not access.searches[0].many else None
-        self._is_exact = None if only is None else term_class(only.term_class, only.type_oid).is_exact
+        strategy = None if only is None else self._space.classes[only.column].strategy(only.operator)
+        self._is_exact = None if strategy is None else strategy.is_exact
         self.may_settle = None if only is None or self._is_exact is None else only.condition
         """The search condition that the table scan can skip rechecking when `is_exact` is true, or None."""
 
     def is_exact(self, run: Run) -> bool:
         """Whether all rows found in this execution satisfy `may_settle`. The search must not need an outer row."""
-        value = self._searches[0][1]((), run)
-        return value is not None and self._is_exact is not None and self._is_exact(value)
+        operands = self._searches.lookups((), run)[0].operands
+        return bool(operands) and self._is_exact is not None and self._is_exact(operands[0])
 
-    def question(self, row: Any, run: Run) -> tuple[bool, TermQuery]:
-        """Return whether any row can match, and the combination of terms that matching rows must have."""
-        asked: list[TermQuery] = []
-        for search, value_of in self._searches:
-            value = value_of(row, run)
-            if value is None:
-                return False, None
-            ask = self._ask(search)
-            operands = [one for one in each(value.elements) if one is not None] if search.many else [value]
-            asked.append(_numbered(either([ask(run.eval, one) for one in each(operands)]), search.column))
-        return True, every(asked)
+    def question(self, row: Any, run: Run) -> KeyQuery:
+        """Return the combination of terms that matching rows must have."""
+        return term_query(self._space, self._searches.lookups(row, run), run)
 
-    @staticmethod
-    def _ask(search: Search) -> Function:
-        return term_class(search.term_class, search.type_oid).asks[search.function, search.place]
-
-    async def row_keys(self, question: TermQuery, run: Run) -> Keys:
+    async def row_keys(self, question: KeyQuery, run: Run) -> Keys:
         """Return the keys of the candidate rows."""
         if isinstance(question, Some):
             if question.least == len(question.parts):
@@ -80,12 +69,12 @@ class InvertedReader:
             scan.close()
         return found
 
-    async def entries_up_to(self, question: TermQuery, run: Run, most: int) -> int:
+    async def entries_up_to(self, question: KeyQuery, run: Run, most: int) -> int:
         """Return an upper bound on the candidates: the entry count of the rarest required term. Stops past `most`."""
         if question is None:
             return most + 1
         if not isinstance(question, Some):
-            return await count_up_to(self._spans(question), run, most)
+            return await count_up_to(self._space.term_spans(question), run, most)
         needs_all = question.least == len(question.parts)
         count = most + 1 if needs_all else 0
         for part in question.parts:
@@ -95,7 +84,7 @@ class InvertedReader:
                 break
         return count
 
-    async def _all(self, parts: Sequence[TermQuery], run: Run) -> Keys:
+    async def _all(self, parts: Sequence[KeyQuery], run: Run) -> Keys:
         """Intersect the parts: first the single terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
         rows = await self._rarest(terms, run) if terms else None
@@ -105,7 +94,7 @@ class InvertedReader:
                 rows = found if rows is None else {key: None for key in rows if key in found}
         return rows or {}
 
-    async def _rarest(self, terms: Sequence[TermQuery], run: Run) -> Keys:
+    async def _rarest(self, terms: Sequence[KeyQuery], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
         sources = [self.entries(term, run) for term in terms]
         rows: Keys | None = None
@@ -128,7 +117,7 @@ class InvertedReader:
                 source.close()
         return rows or {}
 
-    async def _at_least(self, count: int, parts: Sequence[TermQuery], run: Run) -> Keys:
+    async def _at_least(self, count: int, parts: Sequence[KeyQuery], run: Run) -> Keys:
         counts: dict[bytes, int] = {}
         for part in parts:
             for key in await self.row_keys(part, run):
@@ -137,14 +126,7 @@ class InvertedReader:
 
     def entries(self, term: Any, run: Run) -> Scan:
         """Open a scan of one term's entries, whose values are row keys."""
-        return run.reader.open_scan(self._spans(term), reverse=False)
-
-    def _spans(self, term: Any) -> list[Bounds]:
-        if isinstance(term, Between):
-            return self._space.spans((term.column,), Limit(term.start, True), Limit(term.end, False))
-        if not term.prefix:
-            return self._space.spans((term.column, term.text))
-        return self._space.spans_of_prefix((term.column,), term.text)
+        return run.reader.open_scan(self._space.term_spans(term), reverse=False)
 
 
 async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
@@ -162,12 +144,3 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
     finally:
         scan.close()
     return count
-
-
-def _numbered(question: TermQuery, column: int) -> TermQuery:
-    """Return the term query with all its terms bound to this column of the index."""
-    if isinstance(question, Term | Between):
-        return question._replace(column=column)
-    if isinstance(question, Some):
-        return Some(question.least, tuple(_numbered(part, column) for part in question.parts))
-    return None

@@ -92,8 +92,7 @@ async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs |
             if count > most:
                 break
     elif reader.inverted is not None:
-        possible, question = reader.inverted.question((), run)
-        count = await reader.inverted.entries_up_to(question, run, most) if possible else 0
+        count = await reader.inverted.entries_up_to(reader.inverted.question((), run), run, most)
     elif reader.access.point:
         count = len(reader.keys((), run))
     else:
@@ -264,13 +263,11 @@ class _Searched(Cursor):
         self._inverted = inverted
         self._run = run
         self._row = row
-        self._possible, self._question = inverted.question(row, run)
+        self._question = inverted.question(row, run)
         self._owns = inverted.rows.owner() if self._question is None else None
         self._source: Cursor | None = None
 
     async def next(self, goal: int) -> list[Row] | None:
-        if not self._possible:
-            return None
         source, owns, run = self._source, self._owns, self._run
         if source is None:
             if self._question is None:

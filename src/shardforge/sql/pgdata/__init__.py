@@ -41,6 +41,8 @@ CORE: Final = frozenset({""})
 """The set of sources that contains only core PostgreSQL. Callers add the names of extensions to it."""
 NEWER: Final = "newer"
 """The source of the functions that PostgreSQL 16 to 18 added."""
+LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
+"""The strategy numbers of btree operator families."""
 
 
 class ExtensionRow(NamedTuple):

@@ -7,13 +7,16 @@ expressions instead of values, because parameters and outer rows are known only 
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.regions.stretches import Relation
+from shardforge.sql.opclasses.base import Operator
+
+CTID: Final = -1
+"""The `column` of a search by ctid, which selects rows of the primary index."""
 
 
 class Match(NamedTuple):
@@ -30,33 +33,15 @@ class Bound(NamedTuple):
 
     expression: Expression
     inclusive: bool
-    of_right: bool = False
-    """Whether it bounds the right edge of a shape instead of the left. See `catalog.keyspace.Limit`."""
     more: tuple[Expression, ...] = ()
     """The values of the following columns, for a row comparison."""
 
 
-class Region(NamedTuple):
-    """An overlap or containment condition, such as `&&`, between a key column and a value.
-
-    `relation` is the kind of overlap or containment, not a table. If `many`, the value is an array, and any of its
-    elements may match.
-    """
-
-    relation: Relation
-    value: Expression
-    condition: Expression
-    many: bool = False
-
-
 class Search(NamedTuple):
-    """A condition on a column of an inverted index: the operator's `function`, and its other operand `value`."""
+    """A condition that the operator class of an index column serves. `value` is the operator's other operand."""
 
     column: int
-    term_class: str
-    type_oid: int
-    function: str
-    place: int
+    operator: Operator
     value: Expression
     condition: Expression
     many: bool = False
@@ -88,8 +73,8 @@ class Access:
     """All conditions that narrow the access, including those that are rechecked."""
     spans: int = 1
     """The number of seeks."""
-    region: Region | None = None
-    """An alternative to bounds: a region that restricts the next column, or the ctids of the rows."""
+    region: tuple[Search, ...] = ()
+    """An alternative to bounds: the searches on the next column of a sorted index, or one search by ctid."""
     searches: tuple[Search, ...] = ()
     """The conditions on an inverted index, which replace `equal` and the bounds."""
     arms: tuple[Access, ...] = ()
@@ -107,7 +92,7 @@ class Access:
     @property
     def whole(self) -> bool:
         """Whether the entire index is read."""
-        return not (self.equal or self.low or self.high or self.not_null or self.gathers) and self.region is None
+        return not (self.equal or self.low or self.high or self.not_null or self.region or self.gathers)
 
     @property
     def gathers(self) -> bool:

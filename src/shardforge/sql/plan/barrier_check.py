@@ -34,7 +34,6 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.plan.paths.prefixes import PrefixBound
-from shardforge.sql.plan.paths.shapes import Edge
 
 type _Pending = frozenset[int]
 """The numbers of the barriers that a set of rows has not passed yet."""
@@ -44,7 +43,7 @@ _LEAKPROOF: Final = frozenset(
     (
         *(tree.Const, tree.Param, tree.ColumnRef, tree.Placeholder, LazyColumn, tree.Relabel, tree.CollationKey),
         *(tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Case, tree.Coalesce, tree.MinMax),
-        *(tree.SortKey, tree.Frame, Access, Counterpart, Edge, MayHold, PrefixBound),
+        *(tree.SortKey, tree.Frame, Access, Counterpart, MayHold, PrefixBound),
     )
 )
 """The expression nodes that cannot fail or have side effects, whatever their arguments."""

@@ -16,12 +16,12 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
+from shardforge.sql.pgdata import EQUAL, GREATER, GREATER_EQUAL, LESS, LESS_EQUAL
 from shardforge.sql.plan.constants import constant_of
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.types.collation.orders import is_deterministic
 
-LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
 _FLIPPED = {
     LESS: GREATER,
     LESS_EQUAL: GREATER_EQUAL,

@@ -26,8 +26,8 @@ from shardforge.sql.catalog.statistics import (
     TableStatistics,
     value_codec,
 )
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.comparisons import (
-    EQUAL,
     Comparison,
     as_comparison,
     is_inequality,

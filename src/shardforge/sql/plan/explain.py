@@ -194,8 +194,8 @@ class _Explainer:
                     yield f"Filter: {text.of(condition)}"
                 if node.advice and (self._audience.sees_constants_in_hints or not has_constants(node.advice)):
                     yield HINT + create_index(node.table, node.advice, self._audience.catalog)
-            case nodes.NearestScan(scan=scan, distance=distance):
-                yield f"Order By: {text.of(distance)}"
+            case nodes.NearestScan(scan=scan, search=search):
+                yield f"Order By: {text.of(search.condition)}"
                 if scan.condition is not None:
                     yield f"Filter: {text.of(scan.condition)}"
             case nodes.VectorScan(condition=condition, distance=distance):

@@ -14,7 +14,6 @@ from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.prefixes import PrefixBound
-from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.stored.constants import constant_text
 from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.collation.orders import label
@@ -55,7 +54,7 @@ class Namer:
                 return self._names.get(column, f"column{column}")
             case LazyColumn(ref=ref):
                 return self.of(ref)
-            case tree.Relabel(arg=arg) | tree.LengthCoercion(arg=arg) | Counterpart(arg=arg) | Edge(arg=arg):
+            case tree.Relabel(arg=arg) | tree.LengthCoercion(arg=arg) | Counterpart(arg=arg):
                 return self.of(arg)
             case tree.CollationKey(arg=arg, order=order):
                 return f'({self.of(arg)} COLLATE "{label(order)}")'

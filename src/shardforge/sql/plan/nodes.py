@@ -14,7 +14,7 @@ from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.plan.accesses import Access, Count
+from shardforge.sql.plan.accesses import Access, Count, Search
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.collation.values import Order
 
@@ -84,15 +84,12 @@ class Race(Node):
 class NearestScan(Node):
     """Returns a superset of the first `top` rows of a table by distance.
 
-    `scan` reads the whole table. `index` holds the points or trigrams of its column number `place`. `distance` is a
-    row's distance from `around`.
+    `scan` reads the whole table. The `condition` of `search` is a row's distance from its `value`.
     """
 
     scan: TableScan
     index: Index
-    place: int
-    distance: Expression
-    around: Expression
+    search: Search
     top: tuple[Expression | None, Expression | None]
 
 

@@ -16,7 +16,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.partitions import partitions_read
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.logical import ColumnIds
 from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.plan.rules.pushdown import comparisons_for, push_into

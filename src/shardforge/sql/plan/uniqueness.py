@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key, without_relabel
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison, same_key, without_relabel
 from shardforge.sql.plan.logical import Relation, columns_of
 
 

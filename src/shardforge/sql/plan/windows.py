@@ -16,8 +16,9 @@ from typing import Any, Final
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan import costs, nodes, steps
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_key
+from shardforge.sql.plan.comparisons import as_comparison, without_key
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.logical import RANKS

@@ -14,6 +14,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.collations import column_order
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
@@ -30,7 +31,7 @@ _TARGETS_MAX: Final = 3000
 
 def is_summarized(index: Index) -> bool:
     """Whether an index gets statistics."""
-    return not index.inverted and index.state == "public"
+    return not is_inverted(index) and index.state == "public"
 
 
 def implied_by_columns(statistics: TableStatistics, index: Index) -> IndexStatistics | None:

@@ -17,9 +17,10 @@ import msgspec
 from shardforge.encoding.storedtypes import RECORD_OIDS, element_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import descriptors as d
-from shardforge.sql.catalog.indexes import NEAREST, Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.stored.oid_map import OidMap
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array, Record
@@ -123,7 +124,7 @@ def changed_indexes(table: d.Table, columns: Collection[int]) -> list[Index]:
         return any(part.column_id in columns for part in index.columns)
 
     moves_rows = has_any(table.indexes[0]) or any(one in columns for one in table.sharding.shard_key)
-    return [index for index in table.indexes if index.method not in NEAREST and (moves_rows or has_any(index))]
+    return [index for index in table.indexes if not index.in_memory and (moves_rows or has_any(index))]
 
 
 def _obstacles(table: d.Table, columns: Collection[int]) -> Iterator[str]:
@@ -136,7 +137,7 @@ def _obstacles(table: d.Table, columns: Collection[int]) -> Iterator[str]:
 
     changed = changed_indexes(table, columns)
     for index in table.indexes:
-        is_computed = index.inverted or not index.plain
+        is_computed = is_inverted(index) or not index.plain
         if (is_computed and index in changed) or any(may_change(p.expression, p.type_oid) for p in index.columns):
             yield f'index "{index.name}"'
     for column in d.fields_of(table):

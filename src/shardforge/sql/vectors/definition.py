@@ -9,7 +9,7 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.indexes import NEAREST, Index, vector_option
+from shardforge.sql.catalog.indexes import Index, vector_option
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.expressions import compile_expression, layout_of
@@ -53,7 +53,7 @@ def vector_indexes(table: Table) -> dict[Definition, Index]:
     """Return the vector indexes that cover a table's own rows and that queries can use."""
     if table.partitioning is not None:
         return {}
-    return {definition_of(table, one): one for one in table.indexes if one.method in NEAREST and one.state == "public"}
+    return {definition_of(table, one): one for one in table.indexes if one.in_memory and one.state == "public"}
 
 
 class VectorReader:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from shardforge.sql.catalog.collations import former_order_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import sql_of
-from shardforge.sql.catalog.indexes import NEAREST, Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.types.collation.orders import is_available, is_current, lacks_digest, was_of_system
 
 
@@ -23,7 +23,7 @@ def check_lock(table_id: int) -> int:
 
 def expressions_of(index: Index) -> list[str]:
     """The stored expressions that decide which entries a row has."""
-    return [] if index.method in NEAREST else index.texts
+    return [] if index.in_memory else index.texts
 
 
 def has_unchecked_expressions(table: Table, index: Index) -> bool:

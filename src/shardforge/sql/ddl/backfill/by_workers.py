@@ -35,6 +35,7 @@ from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.worker_evaluation import WorkerEvaluator
 from shardforge.sql.ddl.backfill.writer import BulkWriter
@@ -91,7 +92,7 @@ async def source_of(
     await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     least, spare = chooser.threshold(kind), 1 if ddl.ctx.workers is None else ddl.ctx.workers.spare
     rows = await rows_in(ddl, table, least=least, enough=max(least, ROWS_A_WORKER * spare))
-    workers = chooser.choose(kind, rows * (TERMS_A_ROW if any(index.inverted for index in indexes) else 1))
+    workers = chooser.choose(kind, rows * (TERMS_A_ROW if any(is_inverted(index) for index in indexes) else 1))
     return None if workers is None else Source(workers, table, timestamp, rows)
 
 

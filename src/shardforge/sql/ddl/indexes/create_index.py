@@ -17,11 +17,11 @@ from shardforge.ids import TableId
 from shardforge.sql.bind.tables import collation_of_stored
 from shardforge.sql.catalog.collations import collatable, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Table, View
-from shardforge.sql.catalog.indexes import NEAREST, Index, IndexColumn
+from shardforge.sql.catalog.indexes import VECTOR_METHODS, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
-from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, type_taken
+from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, is_inverted, type_taken
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -39,7 +39,7 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.registry import format_type
 
-_SINGLE: Final = ("hash", "spgist", *NEAREST)
+_SINGLE: Final = ("hash", "spgist", *VECTOR_METHODS)
 """The access methods that allow only one column."""
 _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
 """The access methods implemented as ordered indexes, unless their operator classes allow an inverted index."""
@@ -126,9 +126,9 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
 def check_kept(index: Index) -> None:
     """Raise 0A000 unless the columns can all be stored in one inverted index, or all in one ordered index."""
     for part in index.columns:
-        if not index.inverted:
+        if not is_inverted(index):
             build.require_order(part.type_oid, index.method)
-        elif not replace(index, columns=(part,)).inverted:
+        elif not is_inverted(replace(index, columns=(part,))):
             raise unsupported("a GiST index on this combination of column types")
 
 

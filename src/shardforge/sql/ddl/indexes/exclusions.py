@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import MutableMapping, Sequence
 from typing import Any, Final
 
-from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
@@ -33,6 +32,7 @@ from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed
 from shardforge.sql.execute.constraints.details import conflict_detail
 from shardforge.sql.execute.constraints.exclusions import Comparison
+from shardforge.sql.opclasses.shapes import EXTENTS
 from shardforge.sql.pgdata import OperatorRow, operator_by_oid
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
@@ -116,7 +116,7 @@ def _members(type_oid: int) -> tuple[str, ...]:
     """The commutative operators in the GiST operator classes for a type."""
     if subtype_of(type_oid) or range_of(type_oid):
         return _OF_RANGES
-    return _OF_SHAPES if is_shape(type_oid) else _OF_OTHERS
+    return _OF_SHAPES if type_oid in EXTENTS else _OF_OTHERS
 
 
 async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:

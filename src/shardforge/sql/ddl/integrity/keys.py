@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from shardforge.encoding.keys import is_shape, key_encoder
+from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql import pgdata
@@ -25,7 +25,6 @@ from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.execute.spilling.sizes import size_of
-from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.types import oids
 
 
@@ -69,7 +68,8 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
     """
     ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
     writer = index_writer(ddl, table, index)
-    comparison, sweep = Comparison(writer), _Sweep(index, context)
+    comparison = Comparison(writer)
+    sweep = _Sweep(index, comparison, context)
     group_of, places = IndexSpace(table, guard_of(index)).unique_key, equal_places(index)
 
     def make(key: bytes, row: Row) -> list[Item]:
@@ -97,39 +97,36 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
 class _Sweep:
     """Orders rows for an exclusion check, so that each row is compared with only a few others (a sweep line).
 
-    Rows are sorted by the lower end of the first column that is geometric, or is a range compared with &&. An earlier
+    Rows are sorted by the lower end of their extent, or else of the first range that is compared with &&. An earlier
     row that ends before the current one starts cannot conflict with any later row. Without such a column, every row has
     to be compared with all rows that match it in the constraint's equality columns.
     """
 
-    def __init__(self, index: Index, context: Any) -> None:
-        self._context = context.eval
+    def __init__(self, index: Index, comparison: Comparison, context: Any) -> None:
+        self._context, self._extent = context.eval, comparison.extent
+        self._encode_edge = key_encoder([(oids.FLOAT8, False, False)])
         self._place: int | None = None
         for place, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
             operator, kind = pgdata.operator_by_oid(oid), part.type_oid
             assert operator is not None, "exclusions have built-in operators"
-            if is_shape(kind) or (subtype_of(kind) and operator.oprname == "&&"):
+            if subtype_of(kind) and operator.oprname == "&&":
                 self._place = place
-                self._extent = EXTENTS[kind] if is_shape(kind) else None
                 self._overlaps = comparer_of(operator.oprcode, kind, kind)
-                self._encode = key_encoder([(oids.FLOAT8 if is_shape(kind) else kind, False, False)])
+                self._encode_range = key_encoder([(kind, False, False)])
                 break
 
     def start(self, values: Sequence[Any]) -> bytes:
         """Encode the lower end of a row's extent as a sort key."""
-        if self._place is None:
-            return b""
-        value = values[self._place]
-        return self._encode([value if self._extent is None else self._extent(value)[0]])
+        if (extent := self._extent(values)) is not None:
+            return self._encode_edge(extent[:1])
+        return b"" if self._place is None else self._encode_range([values[self._place]])
 
     def reaches(self, earlier: Row, later: Row) -> bool:
         """Whether the `earlier` row can conflict with `later` or with any row that sorts after it."""
-        if self._place is None:
-            return True
-        one, other = earlier[self._place], later[self._place]
-        if self._extent is None:
-            return bool(self._overlaps(self._context, one, other))
-        return not greatest(self._extent(one)[1]) < least(self._extent(other)[0])
+        one, other = self._extent(earlier), self._extent(later)
+        if one is not None and other is not None:
+            return not one[1] < other[0]
+        return self._place is None or bool(self._overlaps(self._context, earlier[self._place], later[self._place]))
 
 
 def _pair(subject: Subject, writer: IndexWriter, one: bytes, other: bytes) -> str:

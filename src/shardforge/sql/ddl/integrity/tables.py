@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.indexes import NEAREST, Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.integrity.findings import Finding, Subject
@@ -64,5 +64,5 @@ def _checks_of(index: Index) -> Iterator[tuple[str, Callable[[Subject, Index], A
         yield "exclusion", check_exclusion
     elif index.admits_once:
         yield "primary key" if index.is_primary_key else "unique key", check_unique
-    if not index.primary and index.method not in NEAREST:
+    if not index.primary and not index.in_memory:
         yield "index", check_index

@@ -22,14 +22,14 @@ from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import equal_places, has_older_row_keys, is_misplaced
-from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.catalog.operator_classes import registered_class
 from shardforge.sql.catalog.partitioning import Partitioning
-from shardforge.sql.catalog.regions import has_regions
 from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.catalog.sharing.semantics import Semantics, storable_revision
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.functions.inverted import answers_only_equality
+from shardforge.sql.opclasses.registry import can_be_grouped
+from shardforge.sql.opclasses.terms import needs_sorted_terms
 from shardforge.sql.stored import staleness
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
@@ -141,7 +141,7 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     grouped = _place_to_group(ddl, table, index)
     parts = (with_order(ddl, table, part, index.method) for part in index.columns)
     columns = tuple(
-        replace(part, grouped=place == grouped, sorted_terms=_wants_sorted_terms(ddl, index, part))
+        replace(part, grouped=place == grouped, sorted_terms=_wants_sorted_terms(index, part))
         for place, part in enumerate(parts)
     )
     made = with_placement(
@@ -157,16 +157,13 @@ def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
         return None
     guarded = equal_places(index)  # an exclusion constraint's guard keys must not depend on the index layout
     for place, part in enumerate(index.columns):
-        if has_regions(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
+        if can_be_grouped(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
             return place
     return None
 
 
-def _wants_sorted_terms(ddl: Ddl, index: Index, part: IndexColumn) -> bool:
-    if index.method != "gin":
-        return False
-    used = class_of(index.method, part)
-    return used is not None and answers_only_equality(used.opcname, part.type_oid)
+def _wants_sorted_terms(index: Index, part: IndexColumn) -> bool:
+    return index.method == "gin" and registered_class("gin", part) is None and needs_sorted_terms(part.type_oid)
 
 
 def with_placement(table: Table, index: Index) -> Index:

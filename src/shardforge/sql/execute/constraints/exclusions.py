@@ -6,8 +6,8 @@ conflict only if their `=` columns are equal. Such rows form a *group*, and shar
 
 If the only other column is a range with `&&`, the rows of a group do not overlap. In index order, each range then ends
 before the next begins, so a new range need only be compared with its neighbour in each index span. There is one span
-per hash bucket, or per class of ranges of similar width. Geometric shapes are ordered by their left edges, and a shape
-need only be compared with those that overlap it horizontally.
+per hash bucket, or per class of ranges of similar width. Otherwise the operator class of the column that follows the
+leading `=` columns selects the entries that can conflict.
 
 Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_unique_constraint).
 """
@@ -15,26 +15,28 @@ Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_u
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Container, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import combinations, pairwise
 from typing import Any, Final, NamedTuple
 
 from shardforge import limits
-from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.errors import QueryError
 from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.keyspace import Limit, equal_places
+from shardforge.sql.catalog.keyspace import equal_places
 from shardforge.sql.execute.constraints.details import conflict_detail, current_viewer
 from shardforge.sql.execute.constraints.guarded import Conflict, GuardedIndex, NewRow, Values
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
-from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
+from shardforge.sql.execute.searches import Lookup, stretches_of
+from shardforge.sql.opclasses.queries import united
+from shardforge.sql.opclasses.ranges import Ranges
+from shardforge.sql.plan.paths.searches import operator_of
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import sort_key
@@ -69,9 +71,11 @@ class Comparison:
         )
         """Whether the rows of a group are disjoint ranges, sorted in index order."""
         self.key = sort_key(types[-1]) or _itself
-        self._extent = EXTENTS[types[-1]] if is_shape(types[-1]) and self.leading == len(types) - 1 else None
-        """The extent function of the column compared with && or ~=, if it is a shape and the only such column."""
-        self._is_same = operators[-1].oprname == "~="
+        self._classes = entries.space.classes
+        self._strategies = [
+            own.strategy(operator_of(row.oprcode, 0, oid, (oid,)))
+            for own, row, oid in zip(self._classes, operators, types, strict=True)
+        ]
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:
         """Whether all operators are true.
@@ -84,29 +88,25 @@ class Comparison:
 
     def candidates(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
         """Return the pairs of a group's rows that must be compared."""
-        if self._extent is not None:
+        if self.extent(rows[0]) is not None:
             return self._reaching(rows)
         if not self.in_order:
             return combinations(rows, 2)
         return pairwise(in_order(rows, lambda values: self.key(values[-1])))
 
-    def edges(self, values: Values) -> tuple[float, float] | None:
-        """Return the (min, max) x coordinates at which a shape can conflict, or None if the last column is no shape."""
-        if self._extent is None:
-            return None
-        left, right = self._extent(values[-1])
-        return least(left), greatest(left if self._is_same else right)
+    def extent(self, values: Values) -> tuple[float, float] | None:
+        """Return the interval in which a row can conflict, from the first column whose class provides one."""
+        extents = (own.extent(value) for own, value in zip(self._classes, values, strict=True))
+        return next((extent for extent in extents if extent is not None), None)
 
-    def limits(self, values: Values) -> tuple[Limit | None, Limit | None]:
-        """Return the index bounds of the shapes that can conflict with this row's."""
-        edges = self.edges(values)
-        if edges is None:
-            return None, None
-        return Limit(edges[0], inclusive=True, of_right=not self._is_same), Limit(edges[1], inclusive=True)
+    def lookups(self, values: Values, columns: Iterable[int]) -> list[Lookup]:
+        """Return the lookups for the rows that can conflict with a row, in those columns whose classes have one."""
+        strategies = ((column, self._strategies[column]) for column in columns if column < len(values))
+        return [Lookup(column, strategy, (values[column],)) for column, strategy in strategies if strategy is not None]
 
     def _reaching(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
-        """Sweep from left to right, pairing each shape with the earlier ones that extend to it."""
-        found = [(self.edges(values) or (0.0, 0.0), values) for values in each(rows)]
+        """Sweep from left to right, pairing each row with the earlier ones that extend to it."""
+        found = [(self.extent(values) or (0.0, 0.0), values) for values in each(rows)]
         before: list[tuple[float, Values]] = []
         for (left, right), values in in_order(found, lambda item: item[0][0]):
             before = [(end, other) for end, other in before if not end < left]
@@ -192,7 +192,7 @@ class Exclusion(GuardedIndex):
         for row in each(gone if self._comparison.in_order else ()):
             values, shard = entries.values(row, run), entries.shard(row) or None
             if values[-1] is not None:
-                spans += entries.space.spans(values[:-1], Limit(values[-1], inclusive=True), None, shard, not_null=True)
+                spans += self._ranges_between(values[:-1], values[-1], None, shard)
         spans = sorted(set(spans))
         following: dict[bytes, bytes] = {}
         with PresentView(transaction):
@@ -252,7 +252,7 @@ class Exclusion(GuardedIndex):
         async for other in self._near(ordered[0], None, own, doubtful, run):
             yield other
         left = len(ordered) * OTHERS_EACH
-        async with aclosing(run.transaction.scan_spans(self._spans(ordered[-1], ordered[0]))) as chunks:
+        async with aclosing(run.transaction.scan_spans(self._spans(ordered[-1], ordered[0], run))) as chunks:
             async for chunk in chunks:
                 left -= len(chunk)
                 if left < 0:
@@ -274,7 +274,7 @@ class Exclusion(GuardedIndex):
         is not in `doubtful`.
         """
         are_ranges, key = self._comparison.in_order, self._comparison.key
-        spans = self._spans(new, since)
+        spans = self._spans(new, since, run)
         if len(spans) > 1:  # most spans are empty, and a single read identifies them
             heads = await run.transaction.spans_many(spans, 1, reverse=are_ranges)
             spans = [span for span, head in zip(spans, heads, strict=True) if head.pairs or head.rest is not None]
@@ -285,22 +285,30 @@ class Exclusion(GuardedIndex):
                     if are_ranges and other.entry not in doubtful and key(other.values[-1]) < key(new.values[-1]):
                         break
 
-    def _spans(self, new: NewRow, since: NewRow | None) -> list[Bounds]:
+    def _spans(self, new: NewRow, since: NewRow | None, run: Run) -> list[Bounds]:
         """Return the spans of the entries that can conflict with a row.
 
         With `since`, they start at that row's range.
         """
         entries, comparison = self._entries, self._comparison
         equal, shard = new.values[: comparison.leading], entries.shard(new.row) or None
-        low, high = comparison.limits(new.values)
-        if comparison.in_order:
-            keys = entries.space.regions[-1]
-            if since is None and keys is not None and not keys.is_in_order:
-                return entries.space.spans_in(equal, list(keys.stretches("overlaps", new.values[-1])), shard)
-            low = None if since is None else Limit(since.values[-1], inclusive=True)
+        if comparison.in_order and (since is not None or entries.space.classes[-1].is_ordered):
             end = new.values[-1].upper  # a range that starts after this bound cannot overlap
-            high = None if end is None else Limit(Range(LOWER_INC | UPPER_INF, end, None), inclusive=True)
-        return entries.space.spans(equal, low, high, shard, not_null=comparison.in_order)
+            high = None if end is None else Range(LOWER_INC | UPPER_INF, end, None)
+            return self._ranges_between(equal, None if since is None else since.values[-1], high, shard)
+        if lookups := comparison.lookups(new.values, (comparison.leading,)):
+            spans = entries.space.spans_in(equal, stretches_of(lookups, run), shard)
+            return spans if comparison.in_order else united(spans)  # a span of ranges must stay within its width class
+        return entries.space.spans(equal, shard=shard)
+
+    def _ranges_between(
+        self, equal: Values, low: Range | None, high: Range | None, shard: Values | None
+    ) -> list[Bounds]:
+        """Return the spans of a group's ranges from `low` to `high` inclusive. Each span is sorted by range."""
+        space = self._entries.space
+        ranges = space.classes[-1]
+        assert isinstance(ranges, Ranges), "the constraint is `in_order`"
+        return space.spans_in(equal, list(ranges.between(low, high)), shard)
 
     async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored]:
         """Yield the rows of a span's entries. For ranges the first row usually suffices, so batches start small."""

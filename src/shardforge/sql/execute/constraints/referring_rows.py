@@ -17,6 +17,7 @@ from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import ForeignKey, Table
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter
@@ -136,7 +137,7 @@ def _index_on(source: Table, key: ForeignKey) -> Index | None:
     shard = set(source.sharding.shard_key)
     for index in source.indexes:
         leading = {part.column_id for part in index.columns[: len(wanted)]}
-        usable = index.state == "public" and index.predicate is None and not index.inverted and index.is_usable
+        usable = index.state == "public" and index.predicate is None and not is_inverted(index) and index.is_usable
         if usable and leading == wanted and shard <= wanted:
             return index
     return None

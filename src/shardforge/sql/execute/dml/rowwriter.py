@@ -19,10 +19,8 @@ from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import ctid_column
-from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.plan.table_forms import codec_of, space_of
 from shardforge.sql.stored.staleness import as_recorded
 from shardforge.sql.types.collation.values import keys_in
@@ -128,9 +126,9 @@ class IndexWriter:
         """Whether this unique index is being built or rebuilt, so a row can lack its entry while a duplicate row has
         one.
         """
-        self.inverted = index.inverted
+        self.inverted: bool = self.space.inverted
         """Whether a row has one entry per term of its values, instead of a single entry."""
-        self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)] if self.inverted else []
+        self._terms = [one.keys for one in self.space.classes] if self.inverted else []
         self._term_keys = [self.space.term_keys(number) for number in range(len(self._terms))]
 
     def _reader(

@@ -26,7 +26,6 @@ from shardforge.sql.execute.expressions import (
     partitions,
     prefixes,
     row_facts,
-    shapes,
     sqljson,
     stored,
     values,

@@ -23,7 +23,8 @@ from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.calls import implementation_for
 from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, once_for_run
 from shardforge.sql.execute.expressions.dependence import Dependence
-from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import strategy_of, without_relabel
 from shardforge.sql.plan.lazy import is_delicate
 
 CONDITIONS_MIN: Final = limits.declare(__name__, "CONDITIONS_MIN", 8, small=2)

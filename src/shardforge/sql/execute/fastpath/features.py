@@ -15,6 +15,7 @@ from typing import Final
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.plan.table_changes import TableChange
 
 
@@ -112,7 +113,7 @@ def features_of_indexes(indexes: Iterable[Index]) -> Feature:
     for index in indexes:
         found |= present(
             (Feature.COMPUTED_INDEX, not index.plain),
-            (Feature.INVERTED_INDEX, index.inverted),
+            (Feature.INVERTED_INDEX, is_inverted(index)),
             (Feature.GUARDED_INDEX, index.guarded),
             (Feature.UNFINISHED_INDEX, index.state != "public"),
         )

@@ -23,6 +23,7 @@ from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator
 from shardforge.sql.execute.row_reader import TABLE_OID
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.catalog_narrowing import (
     FINDERS,
     KEYS,
@@ -33,7 +34,7 @@ from shardforge.sql.plan.catalog_narrowing import (
     schemas_with,
     searched_schemas,
 )
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
+from shardforge.sql.plan.comparisons import as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import VirtualTableScan
 from shardforge.sql.types import oids

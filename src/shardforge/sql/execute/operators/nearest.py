@@ -1,8 +1,8 @@
-"""Finds the rows nearest to a point (`ORDER BY p <-> point LIMIT k`), using an index ordered by x coordinate.
+"""Finds the rows nearest to a value (`ORDER BY p <-> point LIMIT k`), using a sorted index whose class has a `Radius`.
 
-The first step samples rows that are adjacent to the point in the index. The k-th smallest distance in the sample bounds
-the distance of every result row. The second step reads the vertical strip that extends that far to the left and right
-of the point, and a sort above picks the k nearest. In a table of 100,000 rows, this reads a few thousand.
+The first step samples rows that are adjacent to the value in the index. The k-th smallest distance in the sample bounds
+the distance of every result row. The second step reads the region within that distance, and a sort above picks the k
+nearest. Among 100,000 points, this reads a few thousand.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.tree import ColumnId, ColumnRef
-from shardforge.sql.catalog.keyspace import IndexSpace, Limit
+from shardforge.ids import Bounds
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
@@ -23,15 +22,14 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
-from shardforge.sql.execute.pairs import pairs
-from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
-from shardforge.sql.plan.accesses import Access, Bound
+from shardforge.sql.execute.pairs import Fetched, Spans
+from shardforge.sql.opclasses.base import Radius
+from shardforge.sql.opclasses.queries import united
+from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
-from shardforge.sql.types import oids
 
 _ROWS_ASSUMED: Final = 100_000
 """The assumed row count of a table that has no statistics."""
-_LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 
 def value_ahead(operand: Function, run: Run) -> Any:
@@ -48,17 +46,15 @@ def value_ahead(operand: Function, run: Run) -> Any:
 class NearestRows(Operator):
     """Returns a superset of the nearest rows, or all rows if the index cannot narrow the search."""
 
-    def __init__(self, node: NearestScan) -> None:
+    def __init__(self, node: NearestScan, radius: Radius) -> None:
         super().__init__(node.columns)
+        self._radius = radius
         self._whole = TableScanOperator(node.scan)
         self._top = compiled_top(node.top)
-        self._around = compile_expression(node.around, {})
-        self._extent = EXTENTS[node.around.type]
-        self._distance = compile_expression(node.distance, self.layout)
-        self._space = IndexSpace(node.scan.table, node.index)
-        bounds = (Bound(ColumnRef(column, oids.FLOAT8), True) for column in (_LOW, _HIGH))
-        access = Access(node.index, low=next(bounds), high=next(bounds))
-        self._strip = AccessReader(node.scan.table, access, {_LOW: 0, _HIGH: 1})
+        self._around = compile_expression(node.search.value, {})
+        self._distance = compile_expression(node.search.condition, self.layout)
+        self._index = AccessReader(node.scan.table, Access(node.index, not_null=True), {})
+        self._space = self._index.space
 
     def open(self, run: Run) -> Cursor:
         return _Nearest(self, self._whole, run)
@@ -68,33 +64,31 @@ class NearestRows(Operator):
 
         None means that no row matches.
         """
-        strip = await self._strip_around(run)
-        return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
+        spans = await self._spans_around(run)
+        if spans is None:
+            return self._whole.open_pairs(run, ALL_ROWS)
+        run.exec.usage.of(self._index.used).scans += 1
+        return Fetched(self._index, Spans(run, spans, False, None), run, True)
 
-    async def _strip_around(self, run: Run) -> tuple[float, float] | None:
-        """Return the x range that contains the nearest points, or None if it is unbounded."""
+    async def _spans_around(self, run: Run) -> list[Bounds] | None:
+        """Return the spans that contain the nearest rows, or None if they could be anywhere."""
         wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
         if not wanted or around is None or self._whole.may_wait:
             return None
-        left, right = self._extent(around)
-        if not math.isfinite(left) or not math.isfinite(right):
+        distances = await self._some_distances(around, wanted, run)
+        farthest = heapq.nsmallest(wanted, distances)[-1] if len(distances) >= wanted else math.inf
+        if math.isinf(farthest):
             return None
-        distances = await self._some_distances(left, wanted, run)
-        if len(distances) < wanted:
-            return None
-        farthest = heapq.nsmallest(wanted, distances)[-1]
-        return None if math.isinf(farthest) else (least(left - farthest), greatest(right + farthest))
+        return united(self._space.spans_in((), self._radius.within(around, farthest).stretches, None))
 
-    async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
-        """Return the distances of a sample of rows adjacent to `edge`, sized so that both steps cost about the same."""
+    async def _some_distances(self, around: Any, wanted: int, run: Run) -> list[float]:
+        """Return the distances of a sample of rows near `around`, sized so that both steps cost about the same."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
         count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
         spans = [
             (span, reverse)
-            for reverse in (False, True)
-            for span in self._space.spans(
-                (), None if reverse else Limit(edge, True), Limit(edge, False) if reverse else None, not_null=True
-            )
+            for stretch, reverse in self._radius.around(around)
+            for span in self._space.spans_in((), (stretch,), None)
         ]
         row_keys: list[bytes] = []
         for (start, end), reverse in spans:

@@ -14,7 +14,7 @@ from contextlib import closing
 from typing import Final
 
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.operator_classes import term_classes
+from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
 from shardforge.sql.execute.expressions import compile_expression
@@ -25,7 +25,7 @@ from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
 from shardforge.sql.execute.pairs import present
 from shardforge.sql.execute.spilling.accounts import Account
-from shardforge.sql.functions.inverted import Term, term_class
+from shardforge.sql.opclasses.queries import Term
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
 
@@ -44,19 +44,19 @@ class NearestTexts(Operator):
     def __init__(self, node: NearestScan) -> None:
         super().__init__(node.columns)
         self.whole = TableScanOperator(node.scan)
-        self.distance = compile_expression(node.distance, self.layout)
+        self.distance = compile_expression(node.search.condition, self.layout)
         self.index = node.index.id
         self._top = compiled_top(node.top)
-        self._around = compile_expression(node.around, {})
-        self._place = node.place
-        self._terms = term_class(*term_classes(node.index)[node.place]).terms
+        self._around = compile_expression(node.search.value, {})
+        self._place = node.search.column
+        self._terms = index_layout(node.index).classes[self._place].keys
         self._reader = InvertedReader(node.scan.table, Access(node.index), {})
 
     def open(self, run: Run) -> Cursor:
         wanted, text = first_rows(self._top, run), value_ahead(self._around, run)
         if not wanted or text is None or self.whole.may_wait:
             return self.whole.open(run)
-        return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], wanted, run)
+        return _Nearest(self, [Term(term, column=self._place) for term in sorted(set(self._terms(text)))], wanted, run)
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
         """Count how many of the terms each row has, by row key. Returns an empty result if memory runs out."""

@@ -260,8 +260,7 @@ def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> b
     if access.whole or access.searches or (access.point and not scan.access.single):
         return False
     bounds = [bound.expression for bound in (access.low, access.high) if bound is not None]
-    if access.region is not None:
-        bounds.append(access.region.value)
+    bounds += [search.value for search in access.region]
     values = (*[match.expression for match in access.equal], *bounds, *(access.shard or ()))
     if may_wait(values):
         return False

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.encoding.keys import is_shape
 from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import abridged
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.relations import DEFAULT_TABLESPACE
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.opclasses.shapes import EXTENTS
 from shardforge.sql.types.values import Array
 
 _METHODS: Final = {403: "btree", 405: "hash", 783: "gist", 2742: "gin", 4000: "spgist", 3580: "brin"}
@@ -73,7 +73,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
     }
     if name in orders:
         return ordered and orders[name]
-    if name == "distance_orderable" and not is_shape(part.type_oid):
+    if name == "distance_orderable" and part.type_oid not in EXTENTS:
         return False
     found = _OF_COLUMN.get(name)
     return None if found is None else index.method in found

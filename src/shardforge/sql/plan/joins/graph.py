@@ -13,7 +13,8 @@ from typing import NamedTuple
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison, same_key
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.logical import Relation, columns_of, free_columns, is_repeatable, passing_on
 from shardforge.sql.plan.uniqueness import has_one_partner

@@ -131,7 +131,7 @@ def _may_fail_for_a_row(value: Any) -> bool:
 
 def _values(access: Access) -> Iterator[Expression]:
     yield from (one.expression for one in (*access.equal, access.low, access.high) if one is not None)
-    yield from (one.value for one in (*access.searches, access.region) if one is not None)
+    yield from (one.value for one in (*access.searches, *access.region))
     yield from chain(*(bound.more for bound in (access.low, access.high) if bound is not None), access.shard or ())
     for arm in access.arms:
         yield from _values(arm)

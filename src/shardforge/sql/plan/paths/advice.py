@@ -13,7 +13,8 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison, without_relabel
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import Requirements
 from shardforge.sql.plan.paths.terms import KeyColumns, terms_of

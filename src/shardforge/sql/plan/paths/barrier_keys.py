@@ -20,8 +20,9 @@ from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan import nodes, steps
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, observable_parts
+from shardforge.sql.plan.comparisons import as_comparison, observable_parts
 from shardforge.sql.plan.lazy import is_delicate
 from shardforge.sql.plan.logical import defined
 from shardforge.sql.plan.nodes import Node

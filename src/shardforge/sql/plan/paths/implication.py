@@ -17,15 +17,8 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.functions.registry import implementation
-from shardforge.sql.plan.comparisons import (
-    EQUAL,
-    arms_of,
-    as_comparison,
-    is_inequality,
-    same_key,
-    strategy_of,
-    without_key,
-)
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import arms_of, as_comparison, is_inequality, same_key, strategy_of, without_key
 from shardforge.sql.plan.estimate import listed_values
 from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.logical import rejects_null, substitute

@@ -18,7 +18,8 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
 from shardforge.sql.catalog.expressions.uses import needs_catalog
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL, strategy_of
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import strategy_of
 from shardforge.sql.plan.logical import substitute
 from shardforge.sql.stored.staleness import as_recorded
 

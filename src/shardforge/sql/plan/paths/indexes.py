@@ -14,7 +14,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from shardforge.encoding.keys import BUCKETS, is_shape, width_classes
+from shardforge.encoding.keys import BUCKETS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
@@ -22,18 +22,17 @@ from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.regions import RegionKeys
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.opclasses.base import SCALARS, OperatorClass, Strategy
+from shardforge.sql.pgdata import EQUAL, GREATER_EQUAL, LESS_EQUAL
 from shardforge.sql.plan import costs
-from shardforge.sql.plan.accesses import Access, Bound, Match, Region
-from shardforge.sql.plan.comparisons import EQUAL, GREATER_EQUAL, LESS_EQUAL, arms_of
+from shardforge.sql.plan.accesses import Access, Bound, Match, Search
+from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.inverted import inverted_accesses, is_bound
-from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
-from shardforge.sql.plan.paths.shapes import Edge
+from shardforge.sql.plan.paths.searches import ctid_searches, searches_of
 from shardforge.sql.plan.paths.terms import KeyColumns, Term, guard_before, may_fail, terms_of
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types.collation.orders import recorded
@@ -46,7 +45,9 @@ writer.
 """
 _WIDE_SHARE: Final = 0.3
 """The selectivity of a region that is unbounded at one end."""
-_REGIONS_MAX: Final = 4
+_CTID_SEARCHES_MAX: Final = 4
+_TERM_SEEKS: Final = 3
+"""The assumed number of seeks per search of an inverted index."""
 _ARMS_MAX: Final = 2000
 _UNIONS_MAX: Final = 4
 _BESIDE_ARMS_MAX: Final = 16
@@ -69,6 +70,8 @@ class Path:
     """The path finds all rows only in executions in which this is true."""
     present: float = 0.0
     """The estimated entries for a value that is in the index. `entries` also averages over absent values."""
+    is_wide: bool = False
+    """Whether it may collect most entries of an inverted index before it returns a row."""
 
     def cost(self, *, fetches: bool = True) -> float:
         """Return the cost of reading the whole path. If `fetches`, that includes fetching the row of each entry."""
@@ -155,10 +158,10 @@ def _index_paths(context: PlanContext, places: KeyColumns, conditions: Sequence[
     terms = terms_of(places, conditions)
     sure = [term for term in terms if term.guard is None]
     guarded = {term.place for term in terms if term.guard is not None}
-    for region in islice(ctid_regions(places, conditions, context.estimates), _REGIONS_MAX):
-        rows = list_size(region.value) if region.many else 1.0
-        access = Access(scan.table.indexes[0], region=region, asked=(region.condition,))
-        yield Path(access, max(rows, 1.0), rows, frozenset((id(region.condition),)))
+    for search in islice(ctid_searches(places, conditions, context.estimates), _CTID_SEARCHES_MAX):
+        rows = list_size(search.value) if search.many else 1.0
+        access = Access(scan.table.indexes[0], region=(search,), asked=(search.condition,))
+        yield Path(access, max(rows, 1.0), rows, frozenset((id(search.condition),)))
     for index in scan.table.indexes:
         yield_point()
         if index.state != "public" and not index.primary:
@@ -170,8 +173,8 @@ def _index_paths(context: PlanContext, places: KeyColumns, conditions: Sequence[
         if predicate is None or guard is FALSE:
             continue
         reader = _IndexPaths(context, places, index, guard, predicate, conditions)
-        if index.inverted:
-            yield from reader.searched(conditions)
+        if places.keys_of(index).space.inverted:
+            yield from reader.searched()
             continue
         yield from reader.spanned(sure)
         if not guarded.isdisjoint(places.keys_of(index).numbers):
@@ -204,28 +207,40 @@ class _IndexPaths:
             self._narrowing = [c for c in conditions if not columns.isdisjoint(walk.references(c))]
             self._rows *= context.estimates.share(parts) if self._statistics is None else self._statistics.share
 
-    def searched(self, conditions: Sequence[Expression]) -> Iterator[Path]:
-        """The paths through an inverted index."""
-        for access in inverted_accesses(self._places, self._index, conditions):
-            share = self._estimates.share(access.asked) if is_bound(access.searches[0]) else SEARCH_SHARE
-            used = frozenset(map(id, (*access.asked, *self._narrowing)))
-            yield Path(access, max(self._rows * share, 1.0), access.spans, used, self._guard)
+    def searched(self) -> Iterator[Path]:
+        """The paths through an inverted index: one for all narrow searches, and one for the wide ones of each column.
+
+        A wide search may match most rows. If it were combined with the others, all its entries would be read for little
+        gain.
+        """
+        narrow: list[Search] = []
+        for column in range(len(self._index.columns)):
+            found = list(searches_of(self._places, self._index, column, self._conditions))
+            narrow += [search for search, strategy in found if not strategy.is_wide]
+            if wide := [search for search, strategy in found if strategy.is_wide and not search.many]:
+                yield self._by_terms(wide, BUCKETS if self._table.sharding.kind != "range" else 1, is_wide=True)
+        if narrow:
+            yield self._by_terms(narrow, _TERM_SEEKS * len(narrow), is_wide=False)
+
+    def _by_terms(self, searches: Sequence[Search], seeks: int, *, is_wide: bool) -> Path:
+        asked = tuple(search.condition for search in searches)
+        access = Access(self._index, searches=tuple(searches), asked=asked, spans=seeks)
+        share = self._estimates.share(asked) if is_wide else SEARCH_SHARE
+        used = frozenset(map(id, (*asked, *self._narrowing)))
+        return Path(access, max(self._rows * share, 1.0), seeks, used, self._guard, is_wide=is_wide)
 
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
-        """The paths through an ordered index."""
+        """The paths through a sorted index."""
         index, space = self._index, self._space
         shard = _shard_terms(space, terms)
         if space.kind == "colocated" and shard is None:
             return
         terms = [*(shard or ()), *terms]  # put the shard terms first, so that the key uses the same values
-        equal, low, high = _matched(self._numbers, self._parts, len(index.columns), terms)
-        keys = space.regions[len(equal)] if len(equal) < len(space.regions) else None
-        if keys is not None:
-            for region in islice(regions_of(self._places, self._numbers[len(equal)], self._conditions), _REGIONS_MAX):
-                yield self._within(self._between(equal, None, None, shard), region, keys)
-            if not keys.is_in_order:
-                low = high = None
-        if not (low or high) and keys is None and (test := self._not_null(len(equal))) is not None:
+        equal, low, high = _matched(self._numbers, self._parts, space.classes, terms)
+        following = _class_at(space.classes, len(equal))
+        if following is not SCALARS and (found := list(searches_of(self._places, index, len(equal), self._conditions))):
+            yield self._within(self._between(equal, None, None, shard), found)
+        if not (low or high) and following is SCALARS and (test := self._not_null(len(equal))) is not None:
             yield self._without_nulls(self._between(equal, None, None, shard), test)
         elif equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
             yield self._between(equal, low, high, shard)
@@ -251,20 +266,21 @@ class _IndexPaths:
         share = 1.0 if id(test) in path.used else self._estimates.share((test,))
         return replace(path, access=access, entries=max(path.entries * share, 1.0), used=path.used | {id(test)})
 
-    def _within(self, path: Path, region: Region, keys: RegionKeys) -> Path:
-        """Narrow an equality path to a region of the next column."""
-        space, access = self._space, path.access
-        placed, spread = keys.count(region.relation)
-        if len(access.equal) + 1 < space.placing:
-            placed, spread = 0, placed + spread
-        buckets = access.spans if spread else 1
-        operands = list_size(region.value) if region.many else 1.0
-        share = min(operands * (SEARCH_SHARE if keys.is_narrow(region.relation) else _WIDE_SHARE), 1.0)
+    def _within(self, path: Path, found: Sequence[tuple[Search, Strategy]]) -> Path:
+        """Narrow an equality path to the region that all searches on the next column share."""
+        access, share, seeks = path.access, 1.0, math.inf
+        may_place = len(access.equal) + 1 >= self._space.placing
+        buckets = access.spans if not may_place or any(strategy.seeks[1] for _, strategy in found) else 1
+        for search, strategy in found:
+            operands, (placed, spread) = list_size(search.value) if search.many else 1.0, strategy.seeks
+            share = min(share, operands * (_WIDE_SHARE if strategy.is_wide else SEARCH_SHARE))
+            seeks = min(seeks, operands * (placed * (1 if may_place else buckets) + spread * buckets))
+        asked = [search.condition for search, _ in found]
         return Path(
-            replace(access, region=region, asked=(*access.asked, region.condition), spans=buckets),
+            replace(access, region=tuple(search for search, _ in found), asked=(*access.asked, *asked), spans=buckets),
             max(path.entries * share, 1.0),
-            path.seeks / access.spans * operands * (placed + spread * buckets),
-            path.used | {id(region.condition)},
+            path.seeks / access.spans * seeks,
+            path.used | set(map(id, asked)),
             path.guard,
         )
 
@@ -288,8 +304,6 @@ class _IndexPaths:
         )
         keys = math.prod(list_size(term.value) for term in equal if term.many)
         seeks = keys * access.spans
-        if low is not None or high is not None:
-            seeks *= len(width_classes(self._parts[len(equal)].type_oid))
         used = frozenset(id(condition) for condition in (*(term.condition for term in taken), *self._narrowing))
         guard = joined("and", (self._guard, *(term.guard for term in taken if term.guard is not None)))
         entries, present = (keys, keys) if point else self._entries(equal[:own], taken[min(len(equal), own) :], keys)
@@ -314,33 +328,38 @@ class _IndexPaths:
             return None
         parts, numbers = self._parts, self._numbers
         more: list[Expression] = []
-        following = (
-            () if space.kind == "colocated" else zip(term.more, numbers[at + 1 :], parts[at + 1 :], strict=False)
-        )
-        for (place, value, order), number, part in following:
+        following = range(at + 1, at + 1 if space.kind == "colocated" else len(parts))
+        for (place, value, order), position in zip(term.more, following, strict=False):
+            number, part = numbers[position], parts[position]
             if place != number or part.descending != parts[at].descending or recorded(order) != part.recorded_order:
                 break
-            if is_shape(part.type_oid) or part.grouped:  # their keys may begin with a width class
+            if not _class_at(space.classes, position).is_ordered:
                 break
             more.append(value)
-        of_right = isinstance(term.value, Edge) and term.value.of_right
-        return Bound(term.value, term.strategy == inclusive or not term.exact, of_right, tuple(more))
+        return Bound(term.value, term.strategy == inclusive or not term.exact, tuple(more))
+
+
+def _class_at(classes: Sequence[OperatorClass], position: int) -> OperatorClass:
+    """The class of a key column. The primary key's columns follow the index's own, and serve only comparisons."""
+    return classes[position] if position < len(classes) else SCALARS
 
 
 def _matched(
-    numbers: Sequence[int], parts: Sequence[IndexColumn], own: int, terms: Sequence[Term]
+    numbers: Sequence[int], parts: Sequence[IndexColumn], classes: Sequence[OperatorClass], terms: Sequence[Term]
 ) -> tuple[list[Term], Term | None, Term | None]:
     """Match equalities to the leading key columns, and a lower and an upper bound to the next one.
 
-    The columns after the index's first `own` belong to the primary key. They are used only if single-value equalities
+    The columns that have no entry in `classes` belong to the primary key. They are used only if single-value equalities
     lead up to a bound.
     """
+    own = len(classes)
     equal: list[Term] = []
     for number, part in zip(numbers, parts, strict=True):
         about = [term for term in terms if term.place == number and term.fits(part.recorded_order)]
-        if not about:
-            break
+        operator_class = _class_at(classes, len(equal))
         match = next((term for term in about if term.strategy == EQUAL), None)
+        if not about or not (operator_class.is_lossless if match else operator_class.is_ordered):
+            break
         if match is None:
             low = next((term for term in about if term.strategy > EQUAL), None)
             return equal, low, next((term for term in about if term.strategy < EQUAL), None)

@@ -16,16 +16,19 @@ from typing import Any, Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.indexes import NEAREST, Index
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.opclasses.base import Operator
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for
-from shardforge.sql.plan.paths.indexed import numbered, over_scan, stored
+from shardforge.sql.plan.paths.indexed import over_scan
+from shardforge.sql.plan.paths.searches import is_indexed
 from shardforge.sql.plan.paths.terms import KeyColumns
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types import oids
-from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
+from shardforge.sql.types.contrib.vector_classes import DISTANCES
 
 _SEARCH_COST: Final = 1000.0
 """The cost of one index search, including fetching its rows, in the unit of `costs`."""
@@ -198,17 +201,17 @@ class _IndexSearch:
         if scan.access.point or scan.access.once or not walk.references(vector) <= set(scan.columns):
             return None
         columns = tuple(zip(scan.columns, scan.attnums, strict=True))
-        wanted, distance = numbered(columns, vector), _function(self._distance)
+        places = KeyColumns(tree.Scan(table=scan.table, alias=scan.alias, columns=columns), self._catalog)
+        operator = Operator(self._distance.proc, 0)
         known = [*conditions, tree.NullTest(vector, negated=True)]  # NULL vectors are never indexed
         fitting = [
             (index, guard)
             for index in scan.table.indexes
-            if index.method in NEAREST
+            if index_layout(index).classes[0].distance(operator) is not None
             and index.state == "public"
             and not is_stale(self._catalog, scan.table, index)
-            and distance_of_class(index.columns[0].operator_class) == distance
-            and _is_over(self._catalog, scan, index, wanted)
-            and (guard := _guard(self._catalog, scan, index, known)) is not FALSE
+            and is_indexed(places, index.columns[0], vector)
+            and (guard := _guard(places, index, known)) is not FALSE
         ]
         if not fitting:
             return None
@@ -256,25 +259,12 @@ def _over_input(project: nodes.Project, expression: Expression) -> Expression:
     return changed
 
 
-def _is_over(catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
-    (part,) = index.columns
-    if part.expression is not None:
-        return stored(scan.table, part.expression, catalog) == vector
-    while isinstance(vector, tree.Relabel):
-        vector = vector.arg
-    return isinstance(vector, tree.ColumnRef) and vector.column == part.column_id
-
-
-def _guard(
-    catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, conditions: Sequence[Expression]
-) -> Expression:
+def _guard(places: KeyColumns, index: Index, conditions: Sequence[Expression]) -> Expression:
     """Return the guard under which an index has all matching rows: TRUE, FALSE, or a row-independent expression."""
     if index.predicate is None:
         return TRUE
-    columns = tuple(zip(scan.columns, scan.attnums, strict=True))
-    relation = tree.Scan(table=scan.table, alias=scan.alias, columns=columns)
-    predicate = over_scan(relation, index.predicate, catalog)
-    return FALSE if predicate is None else guard_for(KeyColumns(relation, catalog), predicate, conditions)
+    predicate = over_scan(places.scan, index.predicate, places.catalog)
+    return FALSE if predicate is None else guard_for(places, predicate, conditions)
 
 
 def _bounds(

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardforge.encoding.keys import is_shape
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.indexes import IndexColumn
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.accesses import Access
-from shardforge.sql.plan.comparisons import EQUAL
 from shardforge.sql.plan.paths.terms import KeyColumns, Term, keys_are_ordered
 from shardforge.sql.types.collation.orders import recorded
 
@@ -23,9 +22,7 @@ def ordered(
     table, index = places.scan.table, access.index
     if access.point or access.searches or access.arms or any(match.many for match in access.equal):
         return access, 0
-    if any(is_shape(part.type_oid) for part in index.columns):
-        return access, 0
-    if not all(keys is None or keys.is_in_order for keys in places.keys_of(index).space.regions):
+    if not all(one.is_ordered for one in places.keys_of(index).space.classes):
         return access, 0
     if table.sharding.kind == "colocated" and index.primary and access.shard is None:
         return access, 0
@@ -57,4 +54,4 @@ def ordered(
         given += 1
     if backwards is None:  # the index order was not used for any sort key
         return access, given if given == len(keys) else 0
-    return replace(access, reverse=backwards, merged=access.spans > 1 or access.region is not None), given
+    return replace(access, reverse=backwards, merged=access.spans > 1 or bool(access.region)), given

@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.context import PlanContext
@@ -28,7 +27,6 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional
 from shardforge.sql.plan.paths.indexes import Path, is_covered
-from shardforge.sql.plan.paths.inverted import is_bound
 from shardforge.sql.plan.paths.order import ordered
 from shardforge.sql.plan.paths.partitions import narrowed
 from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
@@ -142,7 +140,7 @@ class _Reader:
     def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:
         """The columns that are used above the scan, or by these conditions."""
         passed = self.scan.passed
-        if any(index.method in NEAREST for index in self.scan.table.indexes):
+        if any(index.in_memory for index in self.scan.table.indexes):
             conditions = self.conditions  # a VectorScan may replace the scan, and checks them all
         needed = None if passed is None else passed | walk.references(tuple(conditions))
         return tuple([column for column, _ in self.scan.columns if needed is None or column in needed])
@@ -188,7 +186,7 @@ class _Reader:
         if path.access.point or "rival_indexes" in self._context.off:
             return best
         rivals = _rivals(path, narrow)
-        if taken < ALL.rows and any(map(is_bound, path.access.searches)):
+        if taken < ALL.rows and path.is_wide:
             # Wide bounds would read most of an inverted index to return a few rows, so count its entries first.
             return self._race(paths[0], self.scan_by(paths[0]), [path, *rivals], want)
         return self._race(path, best, rivals, want) if rivals else best

@@ -20,7 +20,6 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Final, NamedTuple, cast
 
-from shardforge.encoding.keys import is_shape
 from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -28,14 +27,11 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
+from shardforge.sql.pgdata import EQUAL, GREATER, GREATER_EQUAL, LESS, LESS_EQUAL
 from shardforge.sql.plan.comparisons import (
-    EQUAL,
-    GREATER,
-    GREATER_EQUAL,
-    LESS,
-    LESS_EQUAL,
     Comparison,
     arms_of,
     as_comparison,
@@ -50,7 +46,6 @@ from shardforge.sql.plan.lazy import leaves
 from shardforge.sql.plan.logical import is_computed
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
-from shardforge.sql.plan.paths.shapes import Edge, edge_limits
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import is_available, is_current, recorded, unrecorded, without_digest
@@ -118,7 +113,7 @@ class KeyColumns:
         """Keyed by the id() of the condition, which the entry keeps alive so that the id cannot be reused."""
         self._keys: dict[int, IndexKeys] = {}
         for index in scan.table.indexes:
-            for part in () if index.inverted else index.columns:
+            for part in () if is_inverted(index) else index.columns:
                 if part.expression is not None or part.sort_keys:
                     self.add(part)
 
@@ -221,13 +216,14 @@ def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: in
 
 
 def _has_value(term: Term) -> bool:
-    """Whether a term's value is a value of the column's type, and not a shape's edge or a pattern's prefix."""
-    return not isinstance(term.value, Edge | PrefixBound)
+    """Whether a term's value is a value of the column's type, and not a pattern's prefix."""
+    return not isinstance(term.value, PrefixBound)
 
 
 def keys_are_ordered(type_oid: int) -> bool:
-    """Whether keys sort as the type's values do. Keys of vectors and text search types support only equality."""
-    return (element_of(type_oid) or type_oid) not in (oids.VECTOR, oids.HALFVEC, oids.TSQUERY, oids.TSVECTOR)
+    """Whether keys sort as the type's values do. Keys of vectors, cubes and text search types serve only `=`."""
+    unordered = (oids.VECTOR, oids.HALFVEC, oids.CUBE, oids.TSQUERY, oids.TSVECTOR)
+    return (element_of(type_oid) or type_oid) not in unordered
 
 
 def _bounds(term: Term) -> bool:
@@ -255,7 +251,6 @@ def _terms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
             yield from _from_comparison(places, comparison.flipped(), condition)
         case tree.Call():
             yield from _from_pattern(places, condition)
-            yield from _from_shapes(places, condition)
 
 
 def _from_flag(places: KeyColumns, flag: Expression, condition: Expression, *, value: bool) -> Iterator[Term]:
@@ -268,8 +263,6 @@ def _from_comparison(places: KeyColumns, comparison: Comparison, condition: Expr
     strategy, left, right = comparison
     (place, order), (value, _) = places.ordered(left), without_key(right)
     if place is None or not places.is_known(value):
-        return
-    if is_shape(place.type) and strategy != EQUAL:  # the index orders shapes differently
         return
     if same_key(place.type, value.type):
         yield Term(place.number, strategy, value, condition, order=order)
@@ -315,7 +308,8 @@ def _from_arms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
         for strategy, strict in ((LESS_EQUAL, LESS), (GREATER_EQUAL, GREATER)):
             bounds = _of_each(found, place, (strict, strategy, EQUAL))
             order, *others = {term.order for term in bounds if term.strategy != EQUAL} or {""}
-            if bounds and not others and not is_shape(oid := bounds[0].value.type):
+            if bounds and not others:
+                oid = bounds[0].value.type
                 # GREATEST ignores NULL, and an arm that compares with NULL matches no rows.
                 widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid, order=order)
                 yield Term(place, strategy, widest, condition, exact=False, order=order)
@@ -360,7 +354,7 @@ def _from_rows(places: KeyColumns, condition: tree.RowCompare) -> Iterator[Term]
         pairs: list[tuple[int, Expression, str]] = []
         for side, other, (less, _) in zip(ours, theirs, condition.procs, strict=True):
             (place, order), (value, _) = places.ordered(side), without_key(other)
-            if place is None or is_shape(place.type) or strategy_of(less) != LESS:
+            if place is None or strategy_of(less) != LESS:
                 break
             if not same_key(place.type, value.type) or not places.is_known(value):
                 break
@@ -381,13 +375,3 @@ def _from_pattern(places: KeyColumns, condition: tree.Call) -> Iterator[Term]:
             guard = None if isinstance(condition.args[1], tree.Const) else tree.NullTest(high, negated=True)
             term = Term(place.number, GREATER_EQUAL, low, condition, exact=False, guard=guard, order=order)
             yield from (term, replace(term, strategy=LESS_EQUAL, value=high))
-
-
-def _from_shapes(places: KeyColumns, condition: Expression) -> Iterator[Term]:
-    def number_of(expression: Expression) -> int | None:
-        place = places.of(expression)
-        return None if place is None else place.number
-
-    for number, strategy, edge in edge_limits(condition, number_of):
-        if places.is_known(edge.arg):
-            yield Term(number, strategy, cast("Expression", edge), condition, exact=False)

@@ -27,7 +27,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, tells_equals_apart
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison, tells_equals_apart
 from shardforge.sql.plan.lazy import leaves
 from shardforge.sql.plan.logical import (
     Relation,

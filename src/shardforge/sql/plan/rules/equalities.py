@@ -13,7 +13,8 @@ from typing import Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, is_discreet, without_relabel
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison, is_discreet, without_relabel
 from shardforge.sql.plan.logical import Apply, Relation, columns_of, may_be_narrowed, with_conditions, with_inputs
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids

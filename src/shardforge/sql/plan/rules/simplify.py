@@ -30,15 +30,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import (
-    GREATER,
-    LESS,
-    arms_of,
-    as_comparison,
-    is_discreet,
-    without_key,
-    without_relabel,
-)
+from shardforge.sql.pgdata import GREATER, LESS
+from shardforge.sql.plan.comparisons import arms_of, as_comparison, is_discreet, without_key, without_relabel
 from shardforge.sql.plan.constants import constant_of
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Relation, is_computed, rejects_null

@@ -26,7 +26,8 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import observable, sees
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import as_comparison
 from shardforge.sql.plan.correlation import lifted_from
 from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, leaves
 from shardforge.sql.plan.logical import (

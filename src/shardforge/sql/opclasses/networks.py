@@ -1,4 +1,4 @@
-"""Computes which key ranges (stretches) of an inet or cidr index column can satisfy a containment operator. PURE.
+"""The operator class of inet and cidr, which serves containment and overlap. PURE.
 
 A value is encoded as its family, network, mask length and address (`types.network`). The values within a network
 therefore form one key range. The values that contain a network form one range for each shorter mask. For example, those
@@ -14,47 +14,54 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.encoding.keys import prefix_end
-from shardforge.sql.catalog.regions.stretches import Relation, Stretch
+from shardforge.sql.opclasses.base import Operator, OperatorClass, Strategy
+from shardforge.sql.opclasses.queries import Region, Stretch
+from shardforge.sql.types import oids
 from shardforge.sql.types.network import Network, network_of
 
 _MASKS: Final = 33
 """The number of mask lengths in planner estimates, which assume IPv4."""
+_RELATIONS: Final = {
+    "network_sub": ("strictly within", "strictly contains"),
+    "network_subeq": ("within", "contains"),
+    "network_sup": ("strictly contains", "strictly within"),
+    "network_supeq": ("contains", "within"),
+    "network_overlap": ("overlaps", "overlaps"),
+}
+"""How each function relates its left argument to its right one, and its right argument to its left one."""
 
 
-class NetworkKeys:
-    """The keys of one network column. If `is_placed`, values with the same network and mask share a bucket."""
+class Networks(OperatorClass):
+    """One inet or cidr column."""
 
-    is_in_order = True
-    """Whether the keys sort as the values do."""
+    is_ordered = True
+    is_lossless = True
+    exclusion_operators = ("=", "<>", "&&")
 
-    def __init__(self, *, is_placed: bool) -> None:
-        self._is_placed = is_placed
+    def __init__(self, type_oid: int, *, grouped: bool) -> None:
+        self.own_keys = grouped
+        self._is_placed = grouped or type_oid == oids.CIDR
+        """Whether values with the same network and mask share a bucket."""
 
-    @staticmethod
-    def key(value: bytes) -> bytes:
-        """The key that a grouped column stores for a value."""
+    def key(self, value: bytes) -> bytes:
         return value
 
-    @staticmethod
-    def group(key: bytes) -> bytes:
-        """The part of a key that determines its bucket: everything except the address."""
+    def group(self, key: bytes) -> bytes:
+        """Return everything except the address."""
         return key[: len(key) // 2 + 1]
 
-    def count(self, relation: Relation) -> tuple[int, int]:
-        """Estimate the number of stretches, for the planner: (those in one bucket, those that may span all buckets)."""
+    def strategy(self, operator: Operator) -> Strategy | None:
+        if operator.function not in _RELATIONS:
+            return None
+        relation = _RELATIONS[operator.function][operator.side]
         inside = int(relation in ("within", "strictly within", "overlaps"))
         masks = 0 if relation in ("within", "strictly within") else _MASKS
-        return (masks, inside) if self._is_placed else (0, masks + inside)
+        return Strategy(
+            lambda _context, operand: Region(tuple(self._stretches(relation, operand))),
+            seeks=(masks, inside) if self._is_placed else (0, masks + inside),
+        )
 
-    @staticmethod
-    def is_narrow(relation: Relation) -> bool:
-        """Whether the stretches contain few false positives."""
-        return True
-
-    def stretches(self, relation: Relation, operand: bytes) -> Iterator[Stretch]:
-        """The stretches that cover all values that satisfy the operator `relation`, such as "within", with
-        `operand`.
-        """
+    def _stretches(self, relation: str, operand: bytes) -> Iterator[Stretch]:
         network = network_of(operand)
         if relation in ("contains", "strictly contains", "overlaps"):
             yield from self._around(network, network.length + (relation == "contains"))

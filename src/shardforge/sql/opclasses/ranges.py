@@ -1,7 +1,7 @@
-"""Computes which key ranges (stretches) of a range or multirange index column can satisfy an operator. PURE.
+"""The operator class of ranges and multiranges. PURE.
 
 Keys sort ranges by lower bound. That is of little help in finding the ranges that contain 100, because a wide range can
-start arbitrarily early. A *grouped* column therefore divides ranges into classes by width, as `encoding.keys` does for
+start arbitrarily early. A *grouped* column therefore divides ranges into classes by width, as `shapes` does for
 geometric values. In the class of widths up to 8, only the ranges that start between 92 and 100 need to be read. The
 keys of a grouped column are:
 
@@ -24,7 +24,8 @@ from typing import Any, Final, NamedTuple
 from shardforge.encoding.keys import key_encoder, prefix_end
 from shardforge.encoding.storedtypes import kind_of, range_of, subtype_of
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.regions.stretches import Relation, Stretch
+from shardforge.sql.opclasses.base import Operator, OperatorClass, Strategy
+from shardforge.sql.opclasses.queries import Region, Stretch
 from shardforge.sql.types.datetime.calendar import DATE_MINUS_INFINITY, TIMESTAMP_MINUS_INFINITY
 from shardforge.sql.types.ranges import EMPTY, EMPTY_FLAG, LOWER_INC, LOWER_INF, UPPER_INF, spanning
 from shardforge.sql.types.values import Range
@@ -34,6 +35,29 @@ _LAST: Final = b"\xff"
 """Every key of a range lies between these."""
 _ROUNDED_UP: Final = 1 + 1e-9
 _UP, _DOWN = (Context(40, way, MIN_EMIN, MAX_EMAX, traps=[]) for way in (ROUND_CEILING, ROUND_FLOOR))
+_SIDES: Final = {
+    "overlaps": ("overlaps", "overlaps"),
+    "adjacent": ("adjacent", "adjacent"),
+    "contains": ("contains", "within"),
+    "contained_by": ("within", "contains"),
+    "before": ("before", "after"),
+    "after": ("after", "before"),
+    "overleft": ("ends no later", "ends no earlier"),
+    "overright": ("starts no earlier", "starts no later"),
+}
+_RELATIONS: Final = {
+    **dict.fromkeys(("range_contains_elem", "multirange_contains_elem"), ("has element", "")),
+    **dict.fromkeys(("elem_contained_by_range", "elem_contained_by_multirange"), ("", "has element")),
+    **{
+        form.format(name): sides
+        for name, sides in _SIDES.items()
+        for form in ("range_{}", "range_{}_multirange", "multirange_{}_range", "multirange_{}_multirange")
+    },
+}
+"""How each function relates its left argument to its right one, and its right argument to its left one.
+
+An index on an argument whose relation is "" cannot serve the function.
+"""
 
 
 class _Scale(NamedTuple):
@@ -89,7 +113,7 @@ class _Reach(NamedTuple):
     ends_from: Any = None
 
 
-def _reach(relation: Relation, lower: Any, upper: Any) -> _Reach:
+def _reach(relation: str, lower: Any, upper: Any) -> _Reach:
     """The limits for a non-empty operand. They are always inclusive, even if the operand's bounds are not."""
     if relation == "contains":
         return _Reach(None, upper if lower is None else lower, lower if upper is None else upper)
@@ -106,8 +130,11 @@ def _reach(relation: Relation, lower: Any, upper: Any) -> _Reach:
     }[relation]
 
 
-class RangeKeys:
-    """The keys of one range or multirange column."""
+class Ranges(OperatorClass):
+    """One range or multirange column."""
+
+    is_lossless = True
+    exclusion_operators = ("=", "&&", "-|-")
 
     def __init__(self, type_oid: int, *, grouped: bool) -> None:
         range_oid = range_of(type_oid) or type_oid
@@ -116,30 +143,28 @@ class RangeKeys:
         self._scale = _SCALES.get(kind_of(subtype_of(range_oid)))
         self._widths = self._scale.widths if grouped and self._scale is not None else ()
         self._classes = [bytes((number,)) for number in range(1, len(self._widths) + 2)] if grouped else [b""]
-        self.is_in_order = not grouped
-        """Whether the keys sort as the values do."""
+        self.own_keys, self.is_ordered = grouped, not grouped
 
     def key(self, value: Any) -> bytes:
-        """The key that a grouped column stores for a value."""
         if self._encode_all is None:
             return self._class_of(value) + self._bytes(value)
         whole = _whole_of(value)
         return self._class_of(whole) + self._bytes(whole) + self._encode_all((value,))
 
-    @staticmethod
-    def group(key: bytes) -> bytes:
-        """The part of a key that determines its bucket: the width class."""
+    def group(self, key: bytes) -> bytes:
+        """Return the width class."""
         return key[:1]
 
-    def count(self, relation: Relation) -> tuple[int, int]:
-        """Estimate the number of stretches, for the planner: (those in one bucket, those that may span all buckets)."""
-        return (0, 2) if self.is_in_order else (len(self._classes) + 1, 0)
-
-    def is_narrow(self, relation: Relation) -> bool:
-        """Whether the stretches are expected to be selective."""
-        if relation in ("overlaps", "adjacent", "contains", "has element"):
-            return bool(self._widths)
-        return relation == "within"
+    def strategy(self, operator: Operator) -> Strategy | None:
+        relation = _RELATIONS.get(operator.function, ("", ""))[operator.side]
+        if not relation:
+            return None
+        needs_widths = relation in ("overlaps", "adjacent", "contains", "has element")
+        return Strategy(
+            lambda _context, operand: Region(tuple(self._stretches(relation, operand))),
+            is_wide=not self._widths if needs_widths else relation != "within",
+            seeks=(0, 2) if self.is_ordered else (len(self._classes) + 1, 0),
+        )
 
     def between(self, low: Range | None, high: Range | None) -> Iterator[Stretch]:
         """For each class, the stretch of ranges from `low` to `high` inclusive. Each stretch is sorted by range."""
@@ -148,11 +173,8 @@ class RangeKeys:
         for head in self._classes:
             yield from _in_class(head, start, end)
 
-    def stretches(self, relation: Relation, operand: Any) -> Iterator[Stretch]:
-        """The stretches that cover all values that satisfy the operator `relation`, such as "overlaps", with `operand`.
-
-        The operand is a range, a multirange or an element.
-        """
+    def _stretches(self, relation: str, operand: Any) -> Iterator[Stretch]:
+        """Cover all values that have this relation to the operand, which is a range, a multirange or an element."""
         if relation == "has element":
             yield from self._reached(_Reach(None, operand, operand))
             return
