@@ -9,7 +9,7 @@ from typing import Final
 
 from shardforge.sql.catalog.descriptors import Role, Routine, Schema, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import KIND_OF, Relation
+from shardforge.sql.catalog.kinds import Relation, word_of
 from shardforge.sql.catalog.named_objects import NamedObject, method_of
 from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -20,19 +20,11 @@ Object = InSchema | Schema
 
 _QUOTED: Final = r'"(?:[^"]|"")+"'
 _QUALIFIED: Final = re.compile(rf'(?:({_QUOTED}|[^".]+)\.)?({_QUOTED}|[^".]+)')
-_WORDS: Mapping[type, str] = {
-    **KIND_OF,
-    Table: "table",
-    View: "view",
-    Sequence: "sequence",
-    Routine: "function",
-}
 
 
 def described(found: Object) -> str:
     """Describe an object for use in a notice."""
-    word = "materialized view" if isinstance(found, Table) and found.query is not None else _WORDS[type(found)]
-    return f'{word} "{found.name}"'
+    return f'{word_of(found)} "{found.name}"'
 
 
 def password_notices(living: Role, restored: Role) -> list[str]:

@@ -26,55 +26,15 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import StorageError
 from shardforge.sql.catalog.descriptors import (
-    CompositeType,
-    Database,
-    Domain,
-    Enum,
-    RangeType,
     Role,
-    Routine,
-    Schema,
-    Sequence,
     Table,
-    View,
 )
-from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import Descriptor
-from shardforge.sql.catalog.named_objects import (
-    Collation,
-    ExtendedStatistics,
-    OperatorClass,
-    OperatorFamily,
-    SearchConfiguration,
-    SearchDictionary,
-)
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
+from shardforge.sql.catalog.kinds import BY_STRUCT, Descriptor
 from shardforge.sql.catalog.roles import as_it_was
 from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.versions import NEWEST, ClusterVersion
 
-_TAGS: Final[dict[type, bytes]] = {
-    Table: b"t",
-    View: b"v",
-    Sequence: b"s",
-    Schema: b"n",
-    Database: b"d",
-    Role: b"r",
-    Enum: b"e",
-    Domain: b"o",
-    RangeType: b"g",
-    CompositeType: b"c",
-    Extension: b"x",
-    Routine: b"f",
-    SearchConfiguration: b"w",
-    SearchDictionary: b"y",
-    Collation: b"l",
-    ExtendedStatistics: b"k",
-    OperatorFamily: b"m",
-    OperatorClass: b"a",
-    Publication: b"p",
-    Subscription: b"u",
-}
+_TAGS: Final = {struct: kind.tag for struct, kind in BY_STRUCT.items() if kind.tag}
 _MARKS: Final = {version: bytes([ord("0") + version]) for version in range(4, NEWEST + 1)}
 _encoder = msgspec.msgpack.Encoder()
 _DECODERS: Final[dict[bytes, msgspec.msgpack.Decoder[Any]]] = {

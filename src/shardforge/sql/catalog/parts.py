@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.scheduler.shared_map import SharedMap
 from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Sequence, Table, Trigger, UserType, View
 from shardforge.sql.catalog.indexes import Index
@@ -23,6 +24,12 @@ _Object = Table | View | Sequence | Domain
 def column_oid(relation_oid: int, column_id: int) -> int:
     """Derive a stable oid for a column's default (pg_attrdef) or NOT NULL (pg_constraint). No such oid is stored."""
     return 0x4000_0000 | (relation_oid * 1601 + column_id) % 0x3FFF_FFFF
+
+
+def columns_with_oid(oid: int) -> Iterator[tuple[int, int]]:
+    """Yield each (relation oid, column id) from which `column_oid` may have derived an oid."""
+    if oid & 0x4000_0000:
+        yield from (divmod(number, 1601) for number in range(oid & 0x3FFF_FFFF, ROW_OIDS.start * 1601, 0x3FFF_FFFF))
 
 
 class Parts:

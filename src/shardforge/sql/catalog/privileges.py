@@ -33,16 +33,10 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DEFAULTS, MAINTAIN, MAINTAIN_SINCE, AccessList, Grant, as_shown, spelled_out
+from shardforge.sql.catalog.kinds import BY_STRUCT, word_of
 from shardforge.sql.catalog.named_objects import (
-    Collation,
-    ExtendedStatistics,
     NamedObject,
-    OperatorClass,
-    OperatorFamily,
-    SearchConfiguration,
-    SearchDictionary,
 )
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import MAINTAIN_ALL, READ_ALL_DATA, WRITE_ALL_DATA, memberships
 from shardforge.sql.catalog.routines import extension_function
 from shardforge.sql.types.values import Array
@@ -66,38 +60,10 @@ OPEN_SCHEMAS: Final = ("public", "pg_catalog", "information_schema")
 """The schemas of a new database, which all roles may use."""
 _MET_MAX: Final = 1000
 
-_KINDS: Final[dict[type, tuple[str, str]]] = {
-    Table: ("r", "table"),
-    View: ("r", "view"),
-    Sequence: ("S", "sequence"),
-    Routine: ("f", "function"),
-    Schema: ("n", "schema"),
-    Database: ("d", "database"),
-    Enum: ("T", "type"),
-    Domain: ("T", "type"),
-    RangeType: ("T", "type"),
-    CompositeType: ("T", "type"),
-    SearchConfiguration: ("", "text search configuration"),
-    SearchDictionary: ("", "text search dictionary"),
-    Collation: ("", "collation"),
-    OperatorFamily: ("", "operator family"),
-    OperatorClass: ("", "operator class"),
-    ExtendedStatistics: ("", "statistics object"),
-    Publication: ("", "publication"),
-    Subscription: ("", "subscription"),
-}
-
 
 def kind_of(found: Securable) -> str:
     """The letter of an object's kind."""
-    return _KINDS[type(found)][0]
-
-
-def word_of(found: Owned) -> str:
-    """The word for an object's kind in messages."""
-    if isinstance(found, Table) and found.query is not None:
-        return "materialized view"
-    return "procedure" if isinstance(found, Routine) and found.kind == "p" else _KINDS[type(found)][1]
+    return BY_STRUCT[type(found)].privileges
 
 
 def all_rights(kind: str) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fields_of
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
@@ -26,7 +26,6 @@ from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import move_object, name_parts, own_object, rename_object
 from shardforge.sql.ddl.names import (
-    WORDS,
     checked_name,
     database_named,
     find,
@@ -86,7 +85,7 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | No
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
         raise system_catalog(found)
     if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
-        raise refuse_kind(found, WORDS[kind])
+        raise refuse_kind(found, BY_SYNTAX[kind].word)
     return found
 
 

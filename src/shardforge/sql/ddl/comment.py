@@ -11,15 +11,14 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.altering import comment_on_extension
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import comment_on_object, name_parts
 from shardforge.sql.ddl.names import (
-    KINDS,
-    WORDS,
+    RELATION_KINDS,
     database_named,
     find_dotted,
     is_of_kind,
@@ -53,7 +52,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
     """Execute COMMENT ON. An empty string removes the comment."""
     kind, target = node["objtype"], node["object"]
     text = node.get("comment") or None
-    if kind in KINDS:
+    if kind in RELATION_KINDS:
         await _on_relation(ddl, kind, strings(target["List"]["items"]), text)
     elif kind == "OBJECT_TYPE":
         await comment_on_type(ddl, strings(target["TypeName"]["names"]), text)
@@ -98,7 +97,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
 async def _on_relation(ddl: Ddl, kind: str, names: list[str], text: str | None) -> None:
     found = find_dotted(ddl, names)
     if not is_of_kind(found, kind):
-        raise refuse_kind(found, WORDS[kind])
+        raise refuse_kind(found, BY_SYNTAX[kind].word)
     if isinstance(found, IndexRelation):
         table = await ddl.lock(found.table, _LOCK)
         indexes = tuple(replace(index, comment=text) if index.id == found.id else index for index in table.indexes)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, get_args
 
 from msgspec.structs import replace
 
@@ -34,7 +34,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.uses import types_below, types_of
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
+from shardforge.sql.catalog.kinds import BY_STRUCT, CLASS, KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -52,9 +52,6 @@ from shardforge.sql.ddl.object_locks import (
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-
-if TYPE_CHECKING:
-    from shardforge.sql.catalog.kinds import StoredRelation
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))
@@ -289,23 +286,12 @@ class Ddl:
 
     def change(self, descriptor: Descriptor, *, gone: bool = False) -> Change:
         """Build the change that stores `descriptor`, or with `gone` removes it."""
-        if isinstance(descriptor, (Table, View, Sequence)):
-            kind, database = "relation", self.database_id
-        elif isinstance(descriptor, UserType):
-            kind, database = "type", self.database_id
-        elif isinstance(descriptor, Extension):
-            kind, database = "extension", self.database_id
-        elif isinstance(descriptor, Routine):
-            kind, database = "routine", self.database_id
-        elif isinstance(descriptor, NamedObject):
-            kind, database = KIND_OF[type(descriptor)], self.database_id
-        elif isinstance(descriptor, Schema):
+        database = 0 if isinstance(descriptor, Role | Database) else self.database_id
+        if isinstance(descriptor, Schema):
             if not descriptor.database_id:  # a system schema is not stored until it is first changed
-                descriptor = replace(descriptor, database_id=self.database_id)
-            kind, database = "schema", descriptor.database_id
-        else:
-            kind, database = ("role" if isinstance(descriptor, Role) else "database"), 0
-        return Change(kind, database, descriptor.id, None if gone else descriptor)
+                descriptor = replace(descriptor, database_id=database)
+            database = descriptor.database_id
+        return Change(KIND_OF[type(descriptor)], database, descriptor.id, None if gone else descriptor)
 
     async def put(self, *descriptors: Descriptor) -> None:
         """Create or replace objects."""
@@ -567,21 +553,8 @@ def _types_below(descriptor: Descriptor | None) -> set[int]:
     return types_of(descriptor) if isinstance(descriptor, (Table, View)) else set()
 
 
-def already_exists(descriptor: Descriptor | StoredRelation) -> QueryError:
+def already_exists(descriptor: Descriptor) -> QueryError:
     """Build the error for a duplicate object name."""
-    if isinstance(descriptor, (Table, View, Sequence)):
-        return QueryError(f'relation "{descriptor.name}" already exists', "42P07")
-    if isinstance(descriptor, NamedObject):
-        return QueryError(f'{KIND_OF[type(descriptor)]} "{descriptor.name}" already exists', "42710")
-    kind, sqlstate = {
-        "Enum": ("type", "42710"),
-        "Domain": ("type", "42710"),
-        "RangeType": ("type", "42710"),
-        "CompositeType": ("type", "42710"),
-        "Extension": ("extension", "42710"),
-        "Schema": ("schema", "42P06"),
-        "Role": ("role", "42710"),
-        "Database": ("database", "42P04"),
-        "Routine": ("function", "42723"),
-    }[type(descriptor).__name__]
-    return QueryError(f'{kind} "{descriptor.name}" already exists', sqlstate)
+    kind = BY_STRUCT[type(descriptor)]
+    word = "relation" if kind.catalog == CLASS else kind.word
+    return QueryError(f'{word} "{descriptor.name}" already exists', kind.duplicate)

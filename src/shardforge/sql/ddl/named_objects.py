@@ -6,19 +6,15 @@ Source: PostgreSQL 15, src/backend/commands/{alter,dropcmds,comment}.c.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final, get_args
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Schema
-from shardforge.sql.catalog.kinds import KIND_OF
+from shardforge.sql.catalog.kinds import BY_STRUCT, KIND_OF
 from shardforge.sql.catalog.named_objects import (
-    Collation,
-    ExtendedStatistics,
     NamedObject,
     OperatorClass,
     OperatorFamily,
-    SearchConfiguration,
-    SearchDictionary,
     method_of,
 )
 from shardforge.sql.catalog.object_names import described, for_method, object_named, require_method
@@ -28,16 +24,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import schema_for_new, split_name, strings
 
-KINDS: Final[dict[str, type[NamedObject]]] = {
-    "OBJECT_TSCONFIGURATION": SearchConfiguration,
-    "OBJECT_TSDICTIONARY": SearchDictionary,
-    "OBJECT_COLLATION": Collation,
-    "OBJECT_STATISTIC_EXT": ExtendedStatistics,
-    "OBJECT_OPCLASS": OperatorClass,
-    "OBJECT_OPFAMILY": OperatorFamily,
-    "OBJECT_PUBLICATION": Publication,
-    "OBJECT_SUBSCRIPTION": Subscription,
-}
+KINDS: Final[dict[str, Any]] = {BY_STRUCT[struct].syntax: struct for struct in get_args(NamedObject)}
 
 
 def name_parts(node: Node) -> list[str]:

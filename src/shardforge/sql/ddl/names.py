@@ -9,59 +9,28 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Database, Schema, Table, View
-from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.kinds import IndexRelation, Relation, StoredRelation
+from shardforge.sql.catalog.descriptors import Column, Database, Schema, Table
+from shardforge.sql.catalog.kinds import BY_SYNTAX, CLASS, KINDS, IndexRelation, Relation, StoredRelation, declared_kind
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.stored.chosen_names import NAME_MAX
 
-KINDS: Final[dict[str, tuple[type, ...]]] = {
-    "OBJECT_TABLE": (Table,),
-    "OBJECT_MATVIEW": (Table,),
-    "OBJECT_VIEW": (View,),
-    "OBJECT_INDEX": (IndexRelation,),
-    "OBJECT_SEQUENCE": (SequenceDescriptor,),
-}
-WORDS: Final = {
-    "OBJECT_TABLE": "table",
-    "OBJECT_VIEW": "view",
-    "OBJECT_INDEX": "index",
-    "OBJECT_SEQUENCE": "sequence",
-    "OBJECT_SCHEMA": "schema",
-    "OBJECT_MATVIEW": "materialized view",
-    "OBJECT_FOREIGN_TABLE": "foreign table",
-}
-
-
-_SQL_WORDS: Final = {
-    "OBJECT_DOMCONSTRAINT": "CONSTRAINT",
-    "OBJECT_FDW": "FOREIGN DATA WRAPPER",
-    "OBJECT_FOREIGN_SERVER": "SERVER",
-    "OBJECT_LARGEOBJECT": "LARGE OBJECT",
-    "OBJECT_MATVIEW": "MATERIALIZED VIEW",
-    "OBJECT_OPCLASS": "OPERATOR CLASS",
-    "OBJECT_OPFAMILY": "OPERATOR FAMILY",
-    "OBJECT_PARAMETER_ACL": "PARAMETER",
-    "OBJECT_STATISTIC_EXT": "STATISTICS",
-    "OBJECT_TABCONSTRAINT": "CONSTRAINT",
-    "OBJECT_TSCONFIGURATION": "TEXT SEARCH CONFIGURATION",
-    "OBJECT_TSDICTIONARY": "TEXT SEARCH DICTIONARY",
-    "OBJECT_TSPARSER": "TEXT SEARCH PARSER",
-    "OBJECT_TSTEMPLATE": "TEXT SEARCH TEMPLATE",
-}
+RELATION_KINDS: Final = frozenset(
+    kind.syntax for kind in KINDS if kind.catalog == CLASS and kind.struct not in (None, Column)
+)
+"""The parser's constants for the kinds of relations that users can create."""
 
 
 def sql_words(kind: str) -> str:
     """Convert the parser's `OBJECT_...` constant to SQL keywords."""
-    return _SQL_WORDS.get(kind) or kind.removeprefix("OBJECT_").replace("_", " ")
+    known = BY_SYNTAX.get(kind)
+    return kind.removeprefix("OBJECT_").replace("_", " ") if known is None else known.keywords or known.word.upper()
 
 
 def is_of_kind(found: Relation, kind: str) -> bool:
     """Whether a relation is of the kind that a DROP or COMMENT specifies."""
-    materialized = isinstance(found, Table) and found.query is not None
-    return isinstance(found, KINDS[kind]) and materialized == (kind == "OBJECT_MATVIEW")
+    return not isinstance(found, VirtualTable) and declared_kind(found).syntax == kind
 
 
 def strings(items: Iterable[Node]) -> list[str]:

@@ -13,16 +13,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.named_objects import (
-    NamedObject,
-)
-from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.routines import Known
-from shardforge.sql.catalog.snapshot import PG_TOAST
-from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
-from shardforge.sql.stored.rules import ruled
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
-from shardforge.sql.virtual.relations import (
+from shardforge.sql.catalog.kinds import (
     AUTHID,
     CLASS,
     CONSTRAINT,
@@ -34,10 +25,19 @@ from shardforge.sql.virtual.relations import (
     POLICY,
     PROC,
     REWRITE,
-    TABLES,
     TRIGGER,
     TYPE,
+    declared_kind,
 )
+from shardforge.sql.catalog.named_objects import (
+    NamedObject,
+)
+from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.routines import Known
+from shardforge.sql.catalog.snapshot import PG_TOAST
+from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
+from shardforge.sql.stored.rules import ruled
+from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.row_cache import Divided
 
 
@@ -109,7 +109,7 @@ def type_comments(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
 @kept_rows_of_each("pg_description", Divided.BY_NAMED_OBJECT)
 def named_comment(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
     """The comment of a collation, a publication or another named object."""
-    return _described(named.id, TABLES[type(named)], named.comment)
+    return _described(named.id, declared_kind(named).catalog, named.comment)
 
 
 @kept_rows_of("pg_description")

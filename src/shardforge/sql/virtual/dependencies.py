@@ -27,7 +27,33 @@ from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.uses import oids_named, operators_named, relations_named
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import AccessList
-from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.kinds import (
+    ACCESS_METHOD,
+    ATTRDEF,
+    AUTHID,
+    CAST,
+    CLASS,
+    COLLATION,
+    CONSTRAINT,
+    DATABASE,
+    DEFAULT_ACL,
+    EXTENSION,
+    FAMILY_FUNCTION,
+    FAMILY_OPERATOR,
+    NAMESPACE,
+    OPCLASS,
+    OPERATOR,
+    OPFAMILY,
+    POLICY,
+    PROC,
+    REWRITE,
+    SEARCH_DICTIONARY,
+    SEARCH_TEMPLATE,
+    TRIGGER,
+    TYPE,
+    IndexRelation,
+    declared_kind,
+)
 from shardforge.sql.catalog.named_objects import (
     ExtendedStatistics,
     FamilyMember,
@@ -53,38 +79,7 @@ from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
-from shardforge.sql.virtual.extensions import CATALOGS
-from shardforge.sql.virtual.relations import (
-    ACCESS_METHOD,
-    ATTRDEF,
-    AUTHID,
-    CAST,
-    CLASS,
-    COLLATION,
-    CONSTRAINT,
-    DATABASE,
-    DEFAULT_ACL,
-    EXTENDED_STATISTICS,
-    EXTENSION,
-    FAMILY_FUNCTION,
-    FAMILY_OPERATOR,
-    NAMESPACE,
-    OPCLASS,
-    OPERATOR,
-    OPFAMILY,
-    POLICY,
-    PROC,
-    REWRITE,
-    SEARCH_CONFIGURATION,
-    SEARCH_DICTIONARY,
-    SEARCH_TEMPLATE,
-    TABLES,
-    TRIGGER,
-    TYPE,
-    live,
-    meaning,
-    visible_indexes,
-)
+from shardforge.sql.virtual.relations import live, meaning, visible_indexes
 from shardforge.sql.virtual.row_cache import Divided
 
 
@@ -152,14 +147,14 @@ def routine_depends(ctx: VirtualContext, known: Known) -> Iterator[Record]:
 def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
     """The dependencies of extended statistics, of a collation or of another named object."""
     if named.schema_id:
-        yield _depends(TABLES[type(named)], named.id, NAMESPACE, named.schema_id, "n")
+        yield _depends(declared_kind(named).catalog, named.id, NAMESPACE, named.schema_id, "n")
     if isinstance(named, ExtendedStatistics):
         for part in named.columns or (0,):
-            yield _depends(EXTENDED_STATISTICS, named.id, CLASS, named.table, "a", refsub=part)
+            yield _depends(declared_kind(named).catalog, named.id, CLASS, named.table, "a", refsub=part)
         for text in named.expressions:
-            yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
+            yield from _calls(ctx, declared_kind(named).catalog, named.id, text)
     for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
-        yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
+        yield _depends(declared_kind(named).catalog, named.id, SEARCH_DICTIONARY, used, "n")
     if isinstance(named, OperatorClass):
         yield _depends(OPCLASS, named.id, OPFAMILY, named.family, "a")
         yield from (_depends(OPCLASS, named.id, TYPE, used, "n") for used in type_below(named.type_oid))
@@ -242,7 +237,7 @@ def _uses(
     for used in uses.others:
         named = ctx.snapshot.objects.get(used)
         if named is not None:
-            yield _depends(classid, oid, TABLES[type(named)], used, "n")
+            yield _depends(classid, oid, declared_kind(named).catalog, used, "n")
         elif ctx.snapshot.routines.get(used) is not None:
             yield _depends(classid, oid, PROC, used, "n")
         elif ctx.snapshot.type_by_id(used) or ctx.snapshot.row_type(used):
@@ -269,7 +264,7 @@ def extension_depends(ctx: VirtualContext) -> Iterator[Record]:
         yield _depends(EXTENSION, extension.id, NAMESPACE, extension.schema_id, "n")
         yield from _members(extension)
         for oid, member in objects_by_oid(ctx.snapshot, extension.members).items():
-            yield _depends(CATALOGS[type(member)], oid, EXTENSION, extension.id, "e")
+            yield _depends(declared_kind(member).catalog, oid, EXTENSION, extension.id, "e")
         for required in map(ctx.snapshot.extensions.named, extension.required):
             yield _depends(EXTENSION, extension.id, EXTENSION, PLPGSQL_OID if required is None else required.id, "n")
         for domain in ctx.snapshot.domains():
@@ -409,7 +404,7 @@ def _role_uses(snapshot: CatalogSnapshot) -> Iterator[tuple[int, int, int, str, 
         (NAMESPACE, snapshot.schemas()),
         (EXTENSION, snapshot.extensions),
         (DATABASE, snapshot.databases()),
-        *((TABLES[type(named)], (named,)) for named in snapshot.objects),
+        *((declared_kind(named).catalog, (named,)) for named in snapshot.objects),
     ]
     for classid, objects in owned:
         for found in objects:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, get_args
 
 from msgspec.structs import replace
 
 from shardforge.scheduler.yielding import wait_here
-from shardforge.sql.catalog.descriptors import SUPERUSER, Routine, Schema, UserType
-from shardforge.sql.catalog.kinds import StoredRelation
+from shardforge.sql.catalog.descriptors import SUPERUSER
+from shardforge.sql.catalog.kinds import declared_kind
 from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID, PLPGSQL_VERSION
 from shardforge.sql.extensions.folder import Folder
@@ -20,18 +18,6 @@ from shardforge.sql.extensions.members import objects_by_oid
 from shardforge.sql.extensions.package import Package
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of
-from shardforge.sql.virtual.relations import CAST, CLASS, NAMESPACE, OPERATOR, PROC, TABLES, TYPE
-
-CATALOGS: Final[dict[type, int]] = {
-    **TABLES,
-    **dict.fromkeys(get_args(StoredRelation), CLASS),
-    **dict.fromkeys(get_args(UserType), TYPE),
-    Routine: PROC,
-    Schema: NAMESPACE,
-    Operator: OPERATOR,
-    Cast: CAST,
-}
-"""The oid of the catalog table that lists each kind of object that can belong to an extension."""
 
 
 @rows_of("pg_extension")
@@ -106,7 +92,7 @@ def pg_init_privs(ctx: VirtualContext) -> Iterator[Record]:
         living = tuple(one for one in acl if all(map(catalog.role_by_id, {one.grantee, one.grantor} - {0})))
         yield {
             "objoid": oid,
-            "classoid": CATALOGS[type(objects[oid])],
+            "classoid": declared_kind(objects[oid]).catalog,
             "objsubid": column,
             "privtype": "i" if (oid, column) in first else "e",
             "initprivs": list_text(catalog, living),

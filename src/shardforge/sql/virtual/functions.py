@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER
@@ -14,20 +13,12 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known, inputs, operator_row, row_of
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
+from shardforge.sql.objects.identities import LANGUAGES
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.row_cache import Divided
-
-LANGUAGES: Final = (
-    (12, "internal", False, False, (0, 0, 2246)),
-    (13, "c", False, False, (0, 0, 2247)),
-    (14, "sql", False, True, (0, 0, 2248)),
-    (13563, "plpgsql", True, True, (13560, 13561, 13562)),
-    (13564, "python", True, False, (0, 0, 0)),
-)
-"""Oid, name, whether it is procedural and trusted, and the oids of its handler, inline handler and validator."""
 
 
 @cache

@@ -18,19 +18,10 @@ from shardforge.sql.catalog.collations import collatable, collation_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, CompositeType, Sequence, Table, UserType, View
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import OWN
-from shardforge.sql.catalog.named_objects import (
-    Collation,
-    ExtendedStatistics,
-    OperatorClass,
-    OperatorFamily,
-    SearchConfiguration,
-    SearchDictionary,
-)
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import GLOBAL_TABLESPACE, SEQUENCE_COLUMNS, VirtualContext
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.holders import rewrite_oid
@@ -42,46 +33,9 @@ from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
 from shardforge.sql.virtual.row_cache import Divided, Printed
 
-CLASS: Final = 1259
-LARGE_OBJECT: Final = 2613
-ATTRDEF: Final = 2604
-CONSTRAINT: Final = 2606
-TRIGGER: Final = 2620
-POLICY: Final = 3256
-NAMESPACE: Final = 2615
-DATABASE: Final = 1262
-AUTHID: Final = 1260
-DEFAULT_ACL: Final = 826
-TYPE: Final = 1247
-PROC: Final = 1255
-OPERATOR: Final = 2617
-ACCESS_METHOD: Final = 2601
-OPCLASS: Final = 2616
-OPFAMILY: Final = 2753
-FAMILY_OPERATOR: Final = 2602
-FAMILY_FUNCTION: Final = 2603
-CAST: Final = 2605
-EXTENSION: Final = 3079
-REWRITE: Final = 2618
-COLLATION: Final = 3456
-SEARCH_CONFIGURATION: Final = 3602
-SEARCH_DICTIONARY: Final = 3600
-SEARCH_TEMPLATE: Final = 3764
-EXTENDED_STATISTICS: Final = 3381
 _C: Final = 950
 """The oid of the C collation, which text columns of system catalogs use."""
 HEAP, BTREE, HASH = 2, 403, 405
-TABLES: Final[dict[type, int]] = {
-    Collation: COLLATION,
-    ExtendedStatistics: EXTENDED_STATISTICS,
-    OperatorClass: OPCLASS,
-    OperatorFamily: OPFAMILY,
-    Publication: 6104,
-    Subscription: 6100,
-    SearchConfiguration: SEARCH_CONFIGURATION,
-    SearchDictionary: SEARCH_DICTIONARY,
-}
-"""The oid of the catalog table that lists each kind of object."""
 
 
 @cache

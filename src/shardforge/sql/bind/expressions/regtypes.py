@@ -16,8 +16,8 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.bind.routines import declared_row
-from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.routines import declared_row, own_operators
+from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import object_named
@@ -210,7 +210,9 @@ def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     operands = sliced.split(rest[: len(rest) - rest.endswith(")")], ",")
     wanted = frozen(0 if part.strip(BLANKS)[:5].lower() == "none" else _type(shared, part) for part in operands)
-    for row in _operators(shared, name):
+    catalog: Any = shared.catalog  # stored text can be bound without a catalog
+    own = [] if catalog is None else own_operators(Scope(shared), split_name(name))
+    for row in (*_operators(shared, name), *own):
         if (row.oprleft, row.oprright) == wanted:
             return row.oid
     raise QueryError(f"operator does not exist: {abridged(text)}", "42883")

@@ -12,29 +12,18 @@ from contextlib import contextmanager
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.kinds import BY_SYNTAX
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import sql_words, strings
 
-_ABSENT: Final = {
-    "OBJECT_ACCESS_METHOD": "access method",
-    "OBJECT_CONVERSION": "conversion",
-    "OBJECT_EVENT_TRIGGER": "event trigger",
-    "OBJECT_FDW": "foreign-data wrapper",
-    "OBJECT_FOREIGN_SERVER": "server",
-    "OBJECT_FOREIGN_TABLE": "foreign table",
-    "OBJECT_LANGUAGE": "language",
-    "OBJECT_STATISTIC_EXT": "statistics object",
-    "OBJECT_TSPARSER": "text search parser",
-    "OBJECT_TSTEMPLATE": "text search template",
-}
 _PRESENT: Final = frozenset({"btree", "hash", "gin", "gist", "spgist", "brin", "heap", "sql", "plpgsql", "python", "c"})
 """Built-in access methods and languages, which cannot be dropped."""
 
 
 def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
     """Handle DROP of a kind that users cannot create. IF EXISTS yields a notice. Raises: 42704, 0A000, 2BP01."""
-    word = _ABSENT.get(kind)
-    if word is None:
+    word = BY_SYNTAX[kind].word
+    if kind == "OBJECT_TRANSFORM":
         raise unsupported(f"DROP {sql_words(kind)}")
     for item in node["objects"]:
         names = strings(item["List"]["items"]) if "List" in item else [item["String"]["sval"]]

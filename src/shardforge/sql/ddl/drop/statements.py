@@ -22,7 +22,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, ForeignKey, Role, Routine, Schema, Sequence, Table, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor, IndexRelation, Relation, StoredRelation
+from shardforge.sql.catalog.kinds import BY_SYNTAX, KIND_OF, Change, Descriptor, IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.publishing import publications
@@ -41,8 +41,7 @@ from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import dropped_object, name_parts
 from shardforge.sql.ddl.names import (
-    KINDS,
-    WORDS,
+    RELATION_KINDS,
     is_of_kind,
     refuse_kind,
     shown,
@@ -105,7 +104,7 @@ async def drop(ddl: Ddl, node: Node) -> str:
         await drop_indexes(ddl, indexes, cascade=cascade)
         for index in indexes:
             await drop_users_of_index(ddl, index, cascade=cascade)
-    elif kind in KINDS or kind in _NON_RELATIONS:
+    elif kind in RELATION_KINDS or kind in _NON_RELATIONS:
         plan = _plan_of(ddl, node)
         names = [_described(ddl, found) for found in plan.descriptors()]
         await carry_out(ddl, plan, names[0] if len(names) == 1 else "desired object(s)", cascade=cascade)
@@ -117,7 +116,7 @@ async def drop(ddl: Ddl, node: Node) -> str:
 def _plan_of(ddl: Ddl, node: Node) -> DropPlan:
     """Build a plan of the objects that a DROP names, without their dependents."""
     plan = DropPlan()
-    if node["removeType"] in KINDS:
+    if node["removeType"] in RELATION_KINDS:
         for relation in _relations(ddl, node):
             assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
             if isinstance(relation, Sequence) and relation.identity and relation.owned_by is not None:
@@ -162,7 +161,7 @@ async def drop_users_of_index(ddl: Ddl, index: IndexRelation, *, cascade: bool) 
 
 def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relation | None:
     schema, name = split_name(ddl, names)
-    word = WORDS[kind]
+    word = BY_SYNTAX[kind].word
     if schema is not None and ddl.catalog.schema_by_name(schema) is None and schema != "pg_temp":
         ddl.skip_missing(f'schema "{schema}" does not exist', "3F000", missing_ok=missing_ok)
         return None

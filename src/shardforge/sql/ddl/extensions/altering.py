@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
+from shardforge.sql.catalog.kinds import BY_SYNTAX, Descriptor, StoredRelation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
@@ -82,10 +82,10 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
 
 
 async def _find(ddl: Ddl, kind: str, target: Node) -> object:
-    if kind in names.KINDS:
+    if kind in names.RELATION_KINDS:
         relation = names.find_dotted(ddl, names.strings(target["List"]["items"]))
         if not names.is_of_kind(relation, kind):
-            raise names.refuse_kind(relation, names.WORDS[kind])
+            raise names.refuse_kind(relation, BY_SYNTAX[kind].word)
         return relation
     if kind in named_objects.KINDS:
         return object_named(ddl.catalog, named_objects.KINDS[kind], named_objects.name_parts(target), ddl.search_path)

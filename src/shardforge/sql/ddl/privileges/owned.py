@@ -15,8 +15,9 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Policy, Role, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
+from shardforge.sql.catalog.kinds import word_of
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.privileges import Securable, defaults, word_of
+from shardforge.sql.catalog.privileges import Securable, defaults
 from shardforge.sql.catalog.routines import Known, functions_of, with_functions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode

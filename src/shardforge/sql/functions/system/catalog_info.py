@@ -202,6 +202,8 @@ _forward(lambda catalog: catalog.obj_description, "obj_description(oid,name)", "
 _forward(lambda catalog: catalog.col_description, "col_description(oid,integer)")
 _forward(lambda catalog: catalog.shobj_description, "shobj_description(oid,name)")
 _forward(lambda catalog: catalog.describe_object, "pg_describe_object")
+_forward(lambda catalog: catalog.identify_object, "pg_identify_object")
+_forward(lambda catalog: catalog.identify_as_address, "pg_identify_object_as_address")
 
 # ---------------------------------------------------------------- sizes
 

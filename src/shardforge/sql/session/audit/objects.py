@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from shardforge.sql.catalog.descriptors import Database, Role, Routine, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Database, Policy, Role, Routine, Schema, Table, Trigger, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import KIND_OF, Descriptor
-from shardforge.sql.catalog.privileges import word_of
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import BY_STRUCT, KIND_OF, Descriptor, word_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name
 
-_PARTS: Final = {"INDEX": "indexes", "TRIGGER": "triggers", "POLICY": "policies", "RULE": "rules"}
-"""The object types that are stored inside their relation's descriptor, with the field that holds them."""
+_PARTS: Final = {kind.word.upper(): kind.field for kind in map(BY_STRUCT.__getitem__, (Index, Trigger, Policy, Rule))}
+"""The parts of a relation that are logged as objects of their own, with the field that holds them."""
 
 
 class Named(NamedTuple):

@@ -3,7 +3,6 @@
     catalog_functions     names and oids, visibility, definitions and sequences; it calls most of the others
     comments              comments on objects
     named_types           types that are passed to functions by name
-    object_descriptions   pg_describe_object
     partition_trees       pg_partition_tree and related functions
     privilege_functions   has_table_privilege and related functions
     published_tables      the tables of publications

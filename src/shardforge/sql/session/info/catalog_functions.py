@@ -24,7 +24,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import unpacked_list
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import IndexRelation, Relation
+from shardforge.sql.catalog.kinds import OPERATOR, IndexRelation, Relation
 from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -42,10 +42,11 @@ from shardforge.sql.catalog.typenames import (
 )
 from shardforge.sql.ddl.routines.bodies import bound_statements
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
+from shardforge.sql.objects.addresses import Address, from_shown
+from shardforge.sql.objects.identities import Identities, Identity, generic_kind
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
 from shardforge.sql.session.info.named_types import NamedType, NamedTypes
-from shardforge.sql.session.info.object_descriptions import describe_object, operator_signature
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
 from shardforge.sql.session.info.published_tables import PublishedTables
@@ -73,6 +74,7 @@ from shardforge.sql.types.registry import (
     type_by_oid,
     type_named,
 )
+from shardforge.sql.types.values import Array
 
 
 class CatalogFunctions(SearchObjects, PublishedTables):
@@ -243,7 +245,8 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def regoperator_out(self, oid: int) -> str:
         """The operator's name with the types of its operands."""
-        return operator_signature(self, oid)
+        found = self._identify(OPERATOR, oid, 0)
+        return str(oid) if found is None else found.description.removeprefix("operator ")
 
     def regproc_out(self, oid: int) -> str:
         """Return the function's name, schema-qualified if the bare name is ambiguous, as in PostgreSQL."""
@@ -497,7 +500,26 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def describe_object(self, classid: int, oid: int, part: int) -> str | None:
         """The kind and name of an object. Raises: XX000."""
-        return describe_object(self, classid, oid, part)
+        found = None if classid == oid == 0 else self._identify(classid, oid, part)
+        return None if found is None else found.description
+
+    def identify_object(self, classid: int, oid: int, part: int) -> tuple[str | None, ...]:
+        """An object's kind, schema, name and identity. Only the kind is known for a missing object. Raises: XX000."""
+        found = self._identify(classid, oid, part)
+        if found is None:
+            return generic_kind(classid), None, None, None
+        schema, name = (None if one is None else quote_identifier(one) for one in (found.schema, found.name))
+        return found.kind, schema, name, found.identity
+
+    def identify_as_address(self, classid: int, oid: int, part: int) -> tuple[str, Array | None, Array | None]:
+        """The arguments with which pg_get_object_address finds an object. Raises: XX000."""
+        found = self._identify(classid, oid, part)
+        if found is None:
+            return generic_kind(classid), None, None
+        return found.kind, Array(found.names), Array(found.arguments)
+
+    def _identify(self, classid: int, oid: int, part: int) -> Identity | None:
+        return Identities(self.snapshot, self.search_path).of(from_shown(self.snapshot, Address(classid, oid, part)))
 
     def col_description(self, oid: int, column: int) -> str | None:
         """The comment of a column."""
