@@ -1,7 +1,7 @@
 """Encodes the keys of an inverted index, for all terms of a row at once. `keys` describes the format. PURE.
 
-An entry's key consists of the indexed column's number, the term, and the row's primary key. A row may have hundreds of
-entries that differ only in the term, so everything else is encoded once per row.
+An entry's key consists of the indexed column's number, the term, and a suffix: the digests of any repeated columns,
+and the row's primary key. A row may have hundreds of entries, so the suffix is encoded once per row.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ class TermKeys:
         without_term = key_encoder([(_INT2, False, False), (_BYTEA, False, False)])((number, b""))
         self._before_term = without_term.removesuffix(bytea_payload(b""))
 
-    def keys(self, terms: Iterable[bytes], primary: bytes) -> list[bytes]:
-        """The keys of a row's entries for these terms. `primary` is the encoded primary key, without a prefix."""
+    def keys(self, terms: Iterable[bytes], suffix: bytes) -> list[bytes]:
+        """The keys of a row's entries for these terms. `suffix` follows each term."""
         prefixes, before = self._prefixes, self._before_term
         if len(prefixes) == 1:
             head = prefixes[0] + before
-            return [head + bytea_payload(term) + primary for term in terms]
+            return [head + bytea_payload(term) + suffix for term in terms]
         placed = [before + bytea_payload(term) for term in terms]
-        return [prefixes[hash16_of_input(columns) >> 10] + columns + primary for columns in placed]
+        return [prefixes[hash16_of_input(columns) >> 10] + columns + suffix for columns in placed]

@@ -2,8 +2,8 @@
 
 An inverted index has one entry per *term* of a value, such as each element of an array. The keys must equal those that
 `IndexWriter` builds row by row. Values and terms repeat often, so the terms of each value and the key of each term are
-computed once per block of rows. The suffix after the term, which is the row's primary key, is encoded a column at a
-time.
+computed once per block of rows. The suffix after the term, which ends with the row's primary key, is encoded a column
+at a time.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class TermMaker:
     def __init__(self, table: Table, index: Index) -> None:
         self._table = table
         self._parts = index.columns
-        space = IndexSpace(table, index)
+        self._space = space = IndexSpace(table, index)
         self._terms = [one.keys for one in space.classes]
         self._heads = [space.term_keys(number) for number in range(len(self._terms))]
         self._primary = parts_of(table, table.indexes[0])
@@ -45,10 +45,17 @@ class TermMaker:
         self, block: Mapping[int, Column], count: int, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, Places]:
         """Return the keys of all entries, and the row number of each. Within one column, row numbers ascend."""
+        values = [indexed_values(self._table, part, block, computed.get(at)) for at, part in enumerate(self._parts)]
+        digests = [
+            binary([self._space.digest(number, value) for value in coded.values]).take(pa.array(coded.codes))
+            for number, coded in enumerate(values[: self._space.repeated])
+        ]
         tails = joined_columns(block, self._primary, count)
+        if digests:
+            tails = pc.binary_join_element_wise(*digests, tails, b"")
         keys, rows = [], []
-        for number, part in enumerate(self._parts):
-            heads, of_row = self._of_column(number, indexed_values(self._table, part, block, computed.get(number)))
+        for number, coded in enumerate(values):
+            heads, of_row = self._of_column(number, coded)
             keys.append(pc.binary_join_element_wise(heads, tails.take(pa.array(of_row)), b""))
             rows.append(of_row)
         return pa.concat_arrays(keys), np.concatenate(rows)

@@ -60,6 +60,17 @@ class IndexColumn(msgspec.Struct, frozen=True):
     sorted_terms: bool = False
     """Whether btree_gin terms start with the value's prefix. Otherwise the term of a long value is only its digest."""
     key_revision: KeyRevision = 0
+    single_key: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
+    """Whether each value has one key in an index that release 0.6.0 cannot maintain.
+
+    This applies to a column beside an inverted one in a GiST index, to a column that an exclusion constraint compares
+    with `=` although its class has terms, and to a column whose type has no keys for a btree.
+    """
+    repeated: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
+    """Whether a digest of the column's value follows the term in every entry of an inverted index.
+
+    Only leading columns are repeated, so equalities on them narrow the search for each term.
+    """
 
     @property
     def has_older_keys(self) -> bool:
@@ -139,7 +150,8 @@ class Index(msgspec.Struct, frozen=True):
     scattered: bool = False
     """Whether the entries are distributed by their own hash even though the index includes the shard key.
 
-    This is needed when the index compares the shard key under a nondeterministic collation.
+    This is needed when the index compares the shard key under a nondeterministic collation, or in an exclusion
+    constraint by an operator other than `=`.
     """
     semantics: Recorded = None
     is_twin: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False

@@ -18,6 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, lru_cache, partial
+from hashlib import blake2b
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -45,6 +46,7 @@ type Values = Sequence[Any]
 
 _VALUES_START: Final = b"\x02"
 _VALUES_END: Final = b"\x03"
+_DIGEST_BYTES: Final = 12
 _pack_place = struct.Struct(">II").pack
 
 
@@ -143,10 +145,12 @@ def guard_of(index: Index) -> Index:
 
 
 def is_misplaced(table: Table, index: Index) -> bool:
-    """Whether equal index values may have different key prefixes, as the collation equates distinct shard keys."""
+    """Whether conflicting rows may differ in their shard keys, because of a collation or an exclusion operator."""
     shard_key = set(table.sharding.shard_key)
     if index.scattered or not shard_key <= {part.column_id for part in index.columns}:
         return False
+    if index.exclusion and not shard_key <= {index.columns[place].column_id for place in equal_places(index)}:
+        return True
     return any(part.sort_keys and part.column_id in shard_key for part in index.columns)
 
 
@@ -180,7 +184,7 @@ class IndexSpace:
         self.index = index
         self.columns = key_columns(table, index)
         layout = index_layout(index)
-        self.classes, self.inverted = layout.classes, layout.inverted
+        self.classes, self.inverted, self.repeated = layout
         self._number = storage_number(table)
         self._primary = key_columns(table, table.indexes[0])
         self._all = self.columns + self._primary
@@ -227,6 +231,11 @@ class IndexSpace:
     def term_keys(self, number: int) -> TermKeys:
         """The entry encoder for column `number` of an inverted index. It is used with `primary_suffix`."""
         return TermKeys(self._prefixes((), None), number)
+
+    def digest(self, column: int, value: Any) -> bytes:
+        """The bytes that represent a `repeated` column between the term and the primary key. A value may be None."""
+        terms = () if value is None else sorted(set(self.classes[column].keys(value)))
+        return blake2b(b"".join(map(keys.bytea_payload, terms)), digest_size=_DIGEST_BYTES).digest()
 
     @cached_property
     def primary_suffix(self) -> keys.KeyEncoder:
@@ -351,7 +360,8 @@ class IndexSpace:
             limits = [(Limit(one.start, True), Limit(one.end, False)) for one in query.stretches]
             return united([span for low, high in each(limits) for span in self.spans(column, low, high)])
         if not query.prefix:
-            return self.spans((query.column, query.text))
+            starts = [start + query.digests for start, _ in self.spans((query.column, query.text))]
+            return [(start, prefix_end(start)) for start in starts]
         start = keys.key_encoder(self.columns[:1])(column) + _VALUES_START + query.text.replace(b"\x00", b"\x00\xff")
         return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(column, None)]
 

@@ -14,9 +14,9 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
-from shardforge.sql.opclasses.base import IndexedType, OperatorClass
-from shardforge.sql.opclasses.registry import class_of_type, named_class
-from shardforge.sql.opclasses.terms import ScalarTerms
+from shardforge.sql.opclasses.base import SCALARS, UNKEYED, IndexedType, OperatorClass
+from shardforge.sql.opclasses.registry import class_of_type, has_key_form, named_class
+from shardforge.sql.opclasses.terms import ScalarTerms, SingleTerm
 from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 
@@ -126,6 +126,8 @@ class IndexLayout(NamedTuple):
     classes: tuple[OperatorClass, ...]
     inverted: bool = False
     """Whether each key of each column has an entry of its own. Otherwise a row has one entry for all columns."""
+    repeated: int = 0
+    """The number of leading columns that are `repeated`."""
 
 
 def index_layout(index: Index) -> IndexLayout:
@@ -149,12 +151,22 @@ def registered_class(method: str, part: IndexColumn) -> OperatorClass | None:
 @lru_cache(maxsize=4096)
 def _layout(method: str, columns: tuple[IndexColumn, ...]) -> IndexLayout:
     named = [registered_class(method, part) for part in columns]
+    named = [
+        None if one and one.many_keys and part.single_key else one for one, part in zip(named, columns, strict=True)
+    ]
     inverted = method == "gin" or any(one is not None and one.many_keys for one in named)
 
-    def by_type(part: IndexColumn) -> OperatorClass:
-        oid = key_oid(part.type_oid, part.key_revision)
-        return (
-            ScalarTerms(oid, sorted_terms=part.sorted_terms) if inverted else class_of_type(oid, grouped=part.grouped)
-        )
+    classes = [one or _class_by_type(method, part, inverted=inverted) for one, part in zip(named, columns, strict=True)]
+    if inverted:
+        classes = [one if one.many_keys or isinstance(one, ScalarTerms) else SingleTerm(one) for one in classes]
+    return IndexLayout(tuple(classes), inverted, sum([part.repeated for part in columns]))
 
-    return IndexLayout(tuple([one or by_type(part) for one, part in zip(named, columns, strict=True)]), inverted)
+
+def _class_by_type(method: str, part: IndexColumn, *, inverted: bool) -> OperatorClass:
+    oid = key_oid(part.type_oid, part.key_revision)
+    if method == "gin":
+        return ScalarTerms(oid, sorted_terms=part.sorted_terms)
+    if part.single_key and not has_key_form(oid):
+        return UNKEYED
+    found = class_of_type(oid, grouped=part.grouped or inverted)
+    return ScalarTerms(oid, sorted_terms=True) if inverted and found is SCALARS else found

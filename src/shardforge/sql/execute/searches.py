@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from itertools import product
+from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.expressions import Layout, compile_expression
-from shardforge.sql.opclasses.base import Strategy
-from shardforge.sql.opclasses.queries import NOTHING, KeyQuery, Region, Some, Stretch, either, every, intersected
+from shardforge.sql.opclasses.base import Operator, Strategy
+from shardforge.sql.opclasses.queries import NOTHING, KeyQuery, Region, Some, Stretch, Term, either, every, intersected
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.accesses import Search
+
+_DIGESTS_MAX: Final = 64
+"""The maximum number of combinations of leading values for which each term is sought separately."""
 
 
 class Lookup(NamedTuple):
     """A search whose operands are known. A row must match at least one of them."""
 
     column: int
+    operator: Operator
     strategy: Strategy
     operands: Sequence[Any]
 
@@ -33,7 +39,7 @@ class Searches:
         """Evaluate the operands. Stops after a search that has none, because no row can match then."""
         found = []
         for search, strategy, value_of in self._searches:
-            found.append(Lookup(search.column, strategy, operands_of(search, value_of(row, ctx))))
+            found.append(Lookup(search.column, search.operator, strategy, operands_of(search, value_of(row, ctx))))
             if not found[-1].operands:
                 break
         return found
@@ -68,21 +74,54 @@ def stretches_of(lookups: Sequence[Lookup], ctx: Any) -> Sequence[Stretch]:
 
 def term_query(space: IndexSpace, lookups: Sequence[Lookup], ctx: Any) -> KeyQuery:
     """The key query of an inverted index that satisfies all lookups."""
+    if not all(lookup.operands for lookup in lookups):
+        return NOTHING
+    equalities = _leading(space, lookups)
+    digests = _digests(space, equalities)
     parts: list[KeyQuery] = []
     regions: dict[int, list[Region]] = {}
     for lookup in lookups:
-        query = _query_of(lookup, ctx)
-        if query == NOTHING:
-            return NOTHING
+        query = None if any(lookup is one for one in equalities) else _query_of(lookup, ctx)
         if isinstance(query, Region) and not space.classes[lookup.column].many_keys:
             regions.setdefault(lookup.column, []).append(query)
         else:
-            parts.append(_in_column(query, lookup.column))
-    return every([*parts, *[_in_column(intersected(found), column) for column, found in regions.items()]])
+            parts.append(_located(query, lookup.column, digests))
+    parts += [_located(intersected(found), column, digests) for column, found in regions.items()]
+    if equalities and not any(map(_is_narrowed, parts)):
+        *earlier, last = equalities
+        parts.append(_located(_query_of(last, ctx), last.column, _digests(space, earlier)))
+    return every(parts)
 
 
-def _in_column(query: KeyQuery, column: int) -> KeyQuery:
-    """Bind all keys of a query to one column of the index."""
+def _leading(space: IndexSpace, lookups: Sequence[Lookup]) -> list[Lookup]:
+    """Find an equality for each repeated column, up to the first that has none."""
+    equalities, combinations = [], 1
+    for column in range(space.repeated):
+        found = next((one for one in lookups if one.column == column and one.operator.comparison == EQUAL), None)
+        if found is None or not space.classes[column].is_lossless or combinations * len(found.operands) > _DIGESTS_MAX:
+            break
+        equalities.append(found)
+        combinations *= len(found.operands)
+    return equalities
+
+
+def _digests(space: IndexSpace, equalities: Sequence[Lookup]) -> list[bytes]:
+    """The bytes that follow a term, for each combination of the equalities' operands."""
+    columns = [[space.digest(one.column, operand) for operand in one.operands] for one in equalities]
+    return [b"".join(parts) for parts in product(*columns)]
+
+
+def _located(query: KeyQuery, column: int, digests: Sequence[bytes]) -> KeyQuery:
+    """Bind all keys of a query to one column of the index, and each whole term to one of the digests."""
     if isinstance(query, Some):
-        return Some(query.least, tuple(_in_column(part, column) for part in query.parts))
+        return Some(query.least, tuple(_located(part, column, digests) for part in query.parts))
+    if isinstance(query, Term) and not query.prefix:
+        return either([query._replace(column=column, digests=one) for one in digests])
     return None if query is None else query._replace(column=column)
+
+
+def _is_narrowed(query: KeyQuery) -> bool:
+    """Whether a query consists of whole terms, so that the digests restrict all entries that it reads."""
+    if isinstance(query, Some):
+        return all(map(_is_narrowed, query.parts))
+    return isinstance(query, Term) and not query.prefix

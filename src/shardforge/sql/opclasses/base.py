@@ -137,6 +137,8 @@ class Scalars(OperatorClass):
 
 
 SCALARS: Final = Scalars()
+UNKEYED: Final = OperatorClass()
+"""The class of a column whose type has no key form. The index serves only the columns before it."""
 
 
 class IndexedType(NamedTuple):

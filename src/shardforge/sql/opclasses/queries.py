@@ -54,6 +54,8 @@ class Term(NamedTuple):
     text: bytes
     prefix: bool = False
     column: int = 0
+    digests: bytes = b""
+    """The digests of the leading columns that the executor has found equalities for (`IndexSpace.digest`)."""
 
 
 class Some(NamedTuple):

@@ -10,7 +10,8 @@ from functools import cache, lru_cache
 from importlib import import_module
 from typing import Final
 
-from shardforge.encoding.storedtypes import range_of, subtype_of
+from shardforge.encoding.keys import can_be_key
+from shardforge.encoding.storedtypes import RECORD_OIDS, range_of, subtype_of
 from shardforge.sql.opclasses.base import FACTORIES, SCALARS, IndexedType, OperatorClass
 from shardforge.sql.opclasses.networks import Networks
 from shardforge.sql.opclasses.ranges import Ranges
@@ -37,6 +38,11 @@ def named_class(column: IndexedType) -> OperatorClass | None:
     _load()
     factory = FACTORIES.get(column.class_name)
     return None if factory is None else factory(column)
+
+
+def has_key_form(type_oid: int) -> bool:
+    """Whether values of the type can be encoded as keys. For a row type, that shows only when a value is indexed."""
+    return can_be_key(type_oid) or type_oid in EXTENTS or type_oid in RECORD_OIDS
 
 
 def can_be_grouped(type_oid: int) -> bool:

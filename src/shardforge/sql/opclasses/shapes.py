@@ -99,7 +99,7 @@ class Shapes(OperatorClass):
         self._encode = key_encoder([(type_oid, False, False)])
         self._widths = (0.0,) if type_oid == oids.POINT else (0.0, *SHAPE_WIDTHS, math.inf)
         """The maximum width of each class."""
-        self.exclusion_operators = ("~=", "&&")
+        self.exclusion_operators = ("=" if type_oid == oids.CUBE else "~=", "&&")
 
     def key(self, value: Any) -> bytes:
         return self._encode((value,))[1:]  # strip the not-NULL marker

@@ -47,9 +47,11 @@ class Terms(OperatorClass):
         terms: Callable[[Any], Iterable[bytes]],
         asks: Mapping[tuple[str, int], QueryBuilder],
         is_exact: Callable[[Any], bool] | None = None,
+        exclusion_operators: tuple[str, ...] = (),
     ) -> None:
         """`asks` is keyed by the `prosrc` of an operator's function, and by the side of the indexed argument."""
         self._terms, self._asks, self._is_exact = terms, asks, is_exact
+        self.exclusion_operators = exclusion_operators
 
     def keys(self, value: Any) -> Iterable[bytes]:
         return self._terms(value)
@@ -216,9 +218,8 @@ def _array(column: IndexedType) -> Terms:
         asks["arrayoverlap", place] = lambda _context, value: either(map(Term, terms(value)))
         asks["_int_overlap", place] = asks["arrayoverlap", place]
     asks["boolop", 0] = asks["rboolop", 1] = lambda _context, query: of_query(query_tree(query))
-    return Terms(
-        terms, asks | {("array_eq", 1): contains, ("_int_contains", 0): contains, ("_int_contained", 1): contains}
-    )
+    asks |= {("array_eq", 1): contains, ("_int_contains", 0): contains, ("_int_contained", 1): contains}
+    return Terms(terms, asks, exclusion_operators=("=", "&&"))
 
 
 def _hstore_terms(value: Sequence[tuple[str, str | None]]) -> Iterator[bytes]:
@@ -247,6 +248,8 @@ def needs_sorted_terms(type_oid: int) -> bool:
 class ScalarTerms(OperatorClass):
     """A scalar column of an inverted index, as in btree_gin. Each value has a single term: its key encoding."""
 
+    is_lossless = True
+
     def __init__(self, type_oid: int, *, sorted_terms: bool) -> None:
         """With `sorted_terms`, a long value keeps `TERM_BYTES_MAX` bytes before its digest, so bounds can find it."""
         self._encode = key_encoder([(type_oid, False, False)])
@@ -270,6 +273,24 @@ class ScalarTerms(OperatorClass):
         elif comparison in (LESS_EQUAL, GREATER):
             key += b"\0"
         return Region((Stretch(b"", key) if is_end else Stretch(key, b"\xff"),))
+
+
+class SingleTerm(OperatorClass):
+    """Adapts a class with one key per value to an inverted index, in which that key is the value's only term."""
+
+    def __init__(self, inner: OperatorClass) -> None:
+        self._inner, self.is_lossless = inner, inner.is_lossless
+
+    def key(self, value: Any) -> bytes:
+        return self._inner.key(value)
+
+    def strategy(self, operator: Operator) -> Strategy | None:
+        if operator.comparison == EQUAL and self.is_lossless:
+            return Strategy(lambda _context, value: Term(self.key(value)))
+        return self._inner.strategy(operator)
+
+    def extent(self, value: Any) -> tuple[float, float] | None:
+        return self._inner.extent(value)
 
 
 # ---- ltree ---------------------------------------------------------------------------------------
@@ -318,7 +339,7 @@ def _ltree(_column: IndexedType) -> Terms:
         ("ltq_regex", 0): _matching,
         ("ltq_rregex", 1): _matching,
     }
-    return Terms(_ltree_terms, asks)
+    return Terms(_ltree_terms, asks, exclusion_operators=("=",))
 
 
 # ---- text search ---------------------------------------------------------------------------------

@@ -84,12 +84,14 @@ class Race(Node):
 class NearestScan(Node):
     """Returns a superset of the first `top` rows of a table by distance.
 
-    `scan` reads the whole table. The `condition` of `search` is a row's distance from its `value`.
+    `scan` reads all qualifying rows. The `condition` of `search` is a row's distance from its `value`. `leading` holds
+    the values that the conditions of `scan` require of the index's leading columns.
     """
 
     scan: TableScan
     index: Index
     search: Search
+    leading: tuple[Expression, ...]
     top: tuple[Expression | None, Expression | None]
 
 

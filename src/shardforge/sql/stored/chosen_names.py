@@ -17,6 +17,7 @@ from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
+from shardforge.sql.stored.expressions import as_declared
 
 NAME_MAX: Final = 63
 """The maximum length of a name."""
@@ -50,7 +51,7 @@ def column_labels(catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexC
     """The name of each index column: its column name, its function name, or `expr`. Duplicates get a number."""
     by_id = {c.id: c.name for c in table.columns}
     labels: list[str] = []
-    for part in parts:
+    for part in [as_declared(table, part) for part in parts]:
         if part.column_id:
             base = by_id[part.column_id]
         else:

@@ -18,7 +18,7 @@ from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
-from shardforge.sql.stored.expressions import columns_in, has_columns
+from shardforge.sql.stored.expressions import as_declared, columns_in, has_columns
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
@@ -91,6 +91,7 @@ class Definitions:
 
     def index_column(self, table: Table, part: IndexColumn, *, pretty: bool = False) -> str:
         """One key column: a name, a function call, or an expression in parentheses."""
+        part = as_declared(table, part)
         if part.expression is None:
             return quote_identifier(_column_name(table, part.column_id))
         text = self.expression(table, part.expression, pretty=pretty)
@@ -186,7 +187,9 @@ class Definitions:
         for part, operator in zip(index.columns, index.exclusion, strict=True):
             row = pgdata.operator_by_oid(operator)
             assert row is not None, "the operator is one of PostgreSQL's"
-            parts.append(f"{self._index_element(table, index, part, pretty=pretty)} WITH {row.oprname}")
+            schema = hidden_schema(pgdata.extension_of(operator), self._snapshot, self._search_path)
+            name = f"OPERATOR({quote_identifier(schema)}.{row.oprname})" if schema else row.oprname
+            parts.append(f"{self._index_element(table, index, part, pretty=pretty)} WITH {name}")
         text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
         text += _included(table, index)
         text += _options(index)

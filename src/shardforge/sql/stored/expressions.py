@@ -33,9 +33,10 @@ from shardforge.sql.catalog.expressions.form import (
     StoredExpression,
     has_whole_row,
     packed,
+    sql_of,
     unpacked,
 )
-from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import deparse_expression, parse_expression
 from shardforge.sql.stored.rules import all_of, reference
@@ -348,6 +349,19 @@ def refers_to(text: str, column: Column) -> bool:
 def columns_in(table: Table, text: str) -> frozenset[int]:
     """The ids of the columns that a stored expression names. This works even if it no longer binds."""
     return frozenset(column.id for column in fields_of(table) if refers_to(text, column))
+
+
+def as_declared(table: Table, part: IndexColumn) -> IndexColumn:
+    """Return an index column as users see it, for the catalogs and for messages.
+
+    A column under another type's operator class is stored as an expression that only names the column. Its keys do not
+    compare as the column's values do, and so nothing may rely on it as it would on a plain column.
+    """
+    text = part.expression
+    if text is None or has_whole_row(text) or "ColumnRef" not in parse_expression(sql_of(text)):
+        return part
+    columns = columns_in(table, text)
+    return replace(part, column_id=min(columns), expression=None) if len(columns) == 1 else part
 
 
 def columns_read(table: Table, text: str) -> frozenset[int]:

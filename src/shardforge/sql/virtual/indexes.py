@@ -13,6 +13,7 @@ from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSION
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.stored.expressions import as_declared
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
@@ -62,7 +63,8 @@ def _collation(table: Table, part: IndexColumn) -> int:
 
 
 def _index(table: Table, index: Index) -> Record:
-    expressions = [part.expression for part in index.columns if part.expression is not None]
+    declared = [as_declared(table, part) for part in index.columns]
+    expressions = [part.expression for part in declared if part.expression is not None]
     return {
         "indexrelid": index.id,
         "indrelid": table.id,
@@ -78,7 +80,7 @@ def _index(table: Table, index: Index) -> Record:
         "indisready": True,
         "indislive": True,
         "indisreplident": index.replica_identity,
-        "indkey": vector([p.column_id for p in index.columns] + list(index.include)),
+        "indkey": vector([p.column_id for p in declared] + list(index.include)),
         "indcollation": vector([_collation(table, p) for p in index.columns]),
         "indclass": vector([_class(index, p) for p in index.columns]),
         "indoption": vector([int(p.descending) | (2 if p.nulls_first else 0) for p in index.columns]),

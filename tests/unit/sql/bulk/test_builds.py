@@ -20,6 +20,7 @@ from tests.written_files import written_files
 ROWS = 120
 SCHEMA = """
 CREATE EXTENSION pg_trgm;
+CREATE EXTENSION btree_gin;
 CREATE TYPE mood AS ENUM ('sad', 'glad');
 CREATE DOMAIN amount AS numeric;
 CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
@@ -102,6 +103,7 @@ INDEXES = {
     "INDEX {} ON t (tags COLLATE loose)": False,
     "INDEX {} ON t USING gin (to_tsvector('english', name), tags) WHERE m = 'glad'": False,
     "INDEX {} ON t USING gin (lower(name) gin_trgm_ops, doc)": False,
+    "INDEX {} ON t USING gin (a, lower(name), tags)": False,
     "INDEX {} ON t (twice(a)) WHERE twice(late) > a": True,
 }
 """Whether the node has to evaluate each."""

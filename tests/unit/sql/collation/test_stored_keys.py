@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.ddl.tables import alter_options
+from shardforge.sql.ddl.tables import alter_options, create_table
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation import icu
 from shardforge.sql.types.hashes import partition_hash
@@ -46,11 +46,12 @@ async def test_a_shard_key_of_an_earlier_release_is_mended(
 ) -> None:
     with pytest.MonkeyPatch.context() as earlier_release:
         earlier_release.setattr(alter_options, "_check_shard_column", lambda column: None)
+        earlier_release.setattr(create_table, "with_placement", lambda table, index: index)
         await run(
             session, "CREATE TABLE t (org text COLLATE any_case, id int, UNIQUE (org, id)) WITH (shard_key = org)"
         )
     await run(session, "INSERT INTO t VALUES ('Acme', 1), ('ACME', 1), ('Acme', 2)")
-    assert 'indexes of table "t" distinguish spellings of its shard key' in caplog.text
+    assert 'indexes of table "t" miss conflicts between different shard keys' in caplog.text
     assert (await failure(session, mend)).sqlstate == "23505"
     await run(session, "DELETE FROM t WHERE org = 'ACME' COLLATE \"C\"")
     await run(session, mend)

@@ -129,7 +129,7 @@ async def test_places_on_the_earth_are_found_by_their_index(session: Session) ->
     assert await run(session, f"select id from places where {near} order by id") == expected
     plan = await run(session, f"explain select id from places where {near}")
     assert any("Index Scan using places_spot" in line for (line,) in plan), plan
-    assert (await failure(session, "create index on places (ll_to_earth(lat, lng))")).sqlstate == "0A000"
+    assert (await failure(session, "create unique index on places (ll_to_earth(lat, lng))")).sqlstate == "0A000"
 
 
 async def test_shapes_exclude_each_other_wherever_they_are(session: Session) -> None:

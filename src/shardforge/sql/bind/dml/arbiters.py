@@ -25,6 +25,7 @@ from shardforge.sql.bind.tables import (
 from shardforge.sql.bind.tree import (
     BoolOp,
     ColumnId,
+    ColumnRef,
     Const,
     Expression,
     Param,
@@ -96,13 +97,19 @@ def _element(scope: Scope, table: Table, node: Node, location: int) -> _Element:
 
 def _has_elements(scope: Scope, table: Table, index: Index, elements: list[_Element], ids: dict[int, ColumnId]) -> bool:
     """Whether the index has these elements in any order, and no others."""
-    plain = {element.key for element in elements if isinstance(element.key, int)}
-    if {part.column_id for part in index.columns if part.expression is None} != plain:
+    attnums = {column: attnum for attnum, column in ids.items()}
+
+    def key_of(part: IndexColumn) -> int | Expression:
+        if part.expression is None:
+            return part.column_id
+        bound = bind_stored(scope.shared, part.expression, table, ids, "index")
+        return attnums.get(bound.column, bound) if isinstance(bound, ColumnRef) else bound  # see `as_declared`
+
+    if not {part.column_id for part in index.columns if part.expression is None} <= {
+        one.key for one in elements if isinstance(one.key, int)
+    }:
         return False
-    keys = [
-        part.column_id if part.expression is None else bind_stored(scope.shared, part.expression, table, ids, "index")
-        for part in index.columns
-    ]
+    keys = [key_of(part) for part in index.columns]
 
     def fits(element: _Element, part: IndexColumn, key: int | Expression) -> bool:
         return (

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.bind.tables import collation_of_stored
 from shardforge.sql.catalog.collations import collatable, is_nondeterministic, order_of
@@ -21,7 +21,13 @@ from shardforge.sql.catalog.indexes import VECTOR_METHODS, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
-from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, is_inverted, type_taken
+from shardforge.sql.catalog.operator_classes import (
+    class_named,
+    class_of,
+    default_class,
+    index_layout,
+    type_taken,
+)
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -34,15 +40,16 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_order, with_text_order
+from shardforge.sql.opclasses.base import UNKEYED
+from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
+from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 _SINGLE: Final = ("hash", "spgist", *VECTOR_METHODS)
 """The access methods that allow only one column."""
-_IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
-"""The access methods implemented as ordered indexes, unless their operator classes allow an inverted index."""
 _WITHOUT_EFFECT: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
 """The operator classes that are accepted but do not speed up any operator."""
 
@@ -83,7 +90,10 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     else:
         name = ""
     method = node.get("accessMethod", "btree")
-    parts = tuple(index_part(ddl, table, item["IndexElem"], method, may_cast=True) for item in node["indexParams"])
+    elements = [item["IndexElem"] for item in node["indexParams"]]
+    parts = tuple(
+        index_part(ddl, table, one, method, may_cast=True, enforces=bool(node.get("unique"))) for one in elements
+    )
     include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
     if not name:
         name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
@@ -103,8 +113,6 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     )
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
-    if method in _IN_ORDER:
-        check_kept(index)
     table = with_text_order(ddl, table, build.with_index(table, index))
     index = renewed(ddl, table, index)
     _report_limits(ddl, index)
@@ -113,23 +121,17 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
 
 def _report_limits(ddl: Ddl, index: Index) -> None:
     """Send a notice for each kind of query that the index would speed up in PostgreSQL but does not here."""
-    for part in index.columns:
+    for part, own in zip(index.columns, index_layout(index).classes, strict=True):
         used = class_of(index.method, part)
-        if used is not None and (index.method, used.opcname) in _WITHOUT_EFFECT:
+        if used is not None and (own is UNKEYED or (index.method, used.opcname) in _WITHOUT_EFFECT):
             message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
             ddl.notice(message, detail="Queries with these operators scan the table.")
+        elif used is not None and index.method == "btree" and not own.is_ordered:
+            message = f'index "{index.name}" does not sort its rows by class "{used.opcname}"'
+            ddl.notice(message, detail="It speeds up equalities, but not other comparisons or ORDER BY.")
     if index.method in ("brin", "bloom") and len(index.columns) > 1:
         message = f'index "{index.name}" serves only queries with a condition on its first column'
         ddl.notice(message, detail="It is sorted by its columns in order. The other columns need separate indexes.")
-
-
-def check_kept(index: Index) -> None:
-    """Raise 0A000 unless the columns can all be stored in one inverted index, or all in one ordered index."""
-    for part in index.columns:
-        if not is_inverted(index):
-            build.require_order(part.type_oid, index.method)
-        elif not is_inverted(replace(index, columns=(part,))):
-            raise unsupported("a GiST index on this combination of column types")
 
 
 def check_method(ddl: Ddl, node: Node) -> None:
@@ -145,11 +147,18 @@ def check_method(ddl: Ddl, node: Node) -> None:
 
 
 def index_part(
-    ddl: Ddl, table: Table, node: Node, method: str, *, may_cast: bool = False, places_rows: bool = False
+    ddl: Ddl,
+    table: Table,
+    node: Node,
+    method: str,
+    *,
+    may_cast: bool = False,
+    enforces: bool = True,
+    places_rows: bool = False,
 ) -> IndexColumn:
     """Build an index column from an IndexElem.
 
-    With `may_cast`, a column whose operator class belongs to another type is indexed as a cast to that type.
+    With `may_cast`, the operator class may belong to another type. `enforces` is false if the index only gives speed.
     `places_rows` means that the column is part of a partition key, so its sort order determines which partition a row
     goes to.
     """
@@ -173,14 +182,14 @@ def index_part(
     names = strings(node.get("opclass", []))
     refuse_own_class(ddl.catalog, method, names, ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
-    if may_cast and (taken := type_taken(method, names[-1] if names else "", type_oid, sources)) != type_oid:
-        value = expression or quote_identifier(column_of(table, column_id).name)
-        column_id, expression, type_oid = expressions.index_key(ddl, table, f"({value})::{format_type(taken, -1)}")
+    part, class_name = IndexColumn(column_id, expression, type_oid, descending, nulls_first), names[-1] if names else ""
+    if may_cast:
+        part = for_class(ddl, table, part, method, class_name)
+    declared_type, type_oid = type_oid, part.type_oid
     if method not in ("btree", "hash"):
         _check_unordered(method, node, type_oid, sources)
     else:
-        build.require_order(type_oid, method)
-    part = IndexColumn(column_id, expression, type_oid, descending, nulls_first)
+        require_keys(type_oid, method, enforces=enforces)
     if "collation" in node:
         wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
         part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
@@ -192,9 +201,46 @@ def index_part(
             part = replace(part, collation=own or "default")
     if names:
         check_class_options(node.get("opclassopts", []))
-        named = class_named(method, names[-1], type_oid, sources)
-        part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)
+        part = with_class(part, method, class_name, declared_type, sources)
     return with_order(ddl, table, part, method)
+
+
+def for_class(ddl: Ddl, table: Table, part: IndexColumn, method: str, class_name: str) -> IndexColumn:
+    """Give an index column the input type of its operator class, such as text for citext under trigrams.
+
+    If that changes the type of a table column, it is stored as an expression (see `as_declared`).
+    """
+    sources = CORE | {extension.name for extension in ddl.catalog.extensions}
+    taken = type_taken(method, class_name, part.type_oid, sources)
+    if taken == part.type_oid:
+        return part
+    if part.type_oid == oids.INT4:  # an oid is unsigned, so this cast is a real conversion here
+        value = part.expression or quote_identifier(column_of(table, part.column_id).name)
+        _, text, _ = expressions.index_key(ddl, table, f"({value})::{format_type(taken, -1)}")
+    else:
+        text = part.expression or naming_expression(ddl, table, part.column_id)
+    return replace(part, column_id=0, expression=text, type_oid=taken)
+
+
+def naming_expression(ddl: Ddl, table: Table, column_id: int) -> str:
+    """The stored expression that only names a column."""
+    return expressions.counted(ddl, table, parse_expression(quote_identifier(column_of(table, column_id).name)))[0]
+
+
+def with_class(part: IndexColumn, method: str, name: str, declared_type: int, sources: frozenset[str]) -> IndexColumn:
+    """Record a column's operator class, unless it is the default of its declared type. Raises: 42704, 42804."""
+    named = class_named(method, name, part.type_oid, sources)
+    is_default = named == default_class(method, type_taken(method, "", declared_type, sources))
+    return replace(part, operator_class="" if is_default else named.opcname)
+
+
+def require_keys(type_oid: int, method: str, *, enforces: bool) -> None:
+    """Raise 42704 or 0A000 if a btree or hash index cannot have a column of this type.
+
+    An index that only gives speed accepts every type that PostgreSQL accepts, even if its values have no keys here.
+    """
+    if enforces or default_class(method, type_oid) is None:
+        build.require_order(type_oid, method)
 
 
 def _check_unordered(method: str, node: Node, type_oid: int, sources: frozenset[str]) -> None:

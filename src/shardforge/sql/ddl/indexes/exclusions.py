@@ -8,9 +8,8 @@ Source: PostgreSQL 15, src/backend/commands/indexcmds.c (ComputeIndexAttrs), src
 from __future__ import annotations
 
 from collections.abc import MutableMapping, Sequence
-from typing import Any, Final
+from typing import Any
 
-from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.scheduler.hashtables import roomy
@@ -19,11 +18,11 @@ from shardforge.sql.bind.expressions.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
-from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.catalog.operator_classes import class_of, registered_class
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import build_index, index_builder, index_writer, scan_rows
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.indexes.create_index import check_kept, check_method, included, index_part
+from shardforge.sql.ddl.indexes.create_index import check_method, included, index_part
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import ExclusionDefinition
@@ -32,15 +31,11 @@ from shardforge.sql.ddl.tables.storage_options import kept, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed
 from shardforge.sql.execute.constraints.details import conflict_detail
 from shardforge.sql.execute.constraints.exclusions import Comparison
-from shardforge.sql.opclasses.shapes import EXTENTS
-from shardforge.sql.pgdata import OperatorRow, operator_by_oid
+from shardforge.sql.opclasses.registry import class_of_type
+from shardforge.sql.pgdata import CORE, OperatorRow, extension_of, operator_by_oid
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.operator_classes import families
-
-_OF_RANGES: Final = ("=", "&&", "-|-")
-_OF_SHAPES: Final = ("~=", "&&")
-_OF_OTHERS: Final = ("=", "<>", "&&")
 
 
 async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
@@ -76,8 +71,6 @@ async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) ->
         initially_deferred=wanted.initially_deferred,
         exclusion=operators,
     )
-    if method in ("gist", "spgist"):
-        check_kept(index)
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
     return build.with_index(table, renewed(ddl, table, index))
@@ -92,7 +85,9 @@ def operators_again(ddl: Ddl, index: Index) -> tuple[int, ...]:
 
 def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
     """Resolve and validate the exclusion operator of one column. Raises: 42883, 42809."""
-    found = resolve_operator(names[-1], part.type_oid, part.type_oid)
+    used = class_of(method, part)
+    sources = CORE | {extension_of(part.type_oid), "" if used is None else used.extension}
+    found = resolve_operator(names[-1], part.type_oid, part.type_oid, sources)
     shown = format_type(part.type_oid, None)
     if not isinstance(found, OperatorRow):
         raise QueryError(f"operator does not exist: {shown} {names[-1]} {shown}", "42883")
@@ -100,23 +95,17 @@ def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int
     if found.oprcom != found.oid:
         detail = "Only commutative operators can be used in exclusion constraints."
         raise QueryError(f"operator {name} is not commutative", "42809", detail=detail)
-    if found.oprname not in (("=",) if method in ("btree", "hash") else _members(part.type_oid)):
-        used = class_of(method, part)
+    own = registered_class(method, part) or class_of_type(part.type_oid, grouped=True)
+    if found.oprname not in (("=",) if method in ("btree", "hash") else own.exclusion_operators):
         assert used is not None, "an index column has a class"
-        family = next(row["opfname"] for row in families(ddl.catalog) if row["oid"] == used.opcfamily)
+        family_names = (row["opfname"] for row in families(ddl.catalog) if row["oid"] == used.opcfamily)
+        family = next(family_names, used.opcname)  # an extension's family has the name of its class
         raise QueryError(
             f'operator {name} is not a member of operator family "{family}"',
             "42809",
             detail="The exclusion operator must be related to the index operator class for the constraint.",
         )
     return found.oid
-
-
-def _members(type_oid: int) -> tuple[str, ...]:
-    """The commutative operators in the GiST operator classes for a type."""
-    if subtype_of(type_oid) or range_of(type_oid):
-        return _OF_RANGES
-    return _OF_SHAPES if type_oid in EXTENTS else _OF_OTHERS
 
 
 async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:

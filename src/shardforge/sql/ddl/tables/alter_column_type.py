@@ -21,7 +21,6 @@ from shardforge.sql.catalog.collations import has_ascii_letters, order_of
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
-from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
@@ -38,7 +37,13 @@ from shardforge.sql.ddl.drop.dependencies import names_column
 from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.expressions import retyped
-from shardforge.sql.ddl.indexes.create_index import require_class
+from shardforge.sql.ddl.indexes.create_index import (
+    for_class,
+    naming_expression,
+    require_class,
+    require_keys,
+    with_class,
+)
 from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.names import tree_parts
@@ -87,7 +92,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
     written = {i: column for i, column in columns.items() if not column.kept}
-    new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns)))
+    new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns), rewrites=bool(written)))
     if written:  # the rewrite regenerates all keys
         new = _with_new_keys(ddl, new, set(written))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
@@ -253,10 +258,10 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
+def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int], *, rewrites: bool) -> Table:
     """Rebind the table's checks and indexes to the new types. Raises the same errors as creating them would."""
     indexes = tuple(
-        index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index)
+        index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index, rewrites)
         for index in new.indexes
     )
     checks = tuple(
@@ -266,35 +271,36 @@ def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
     return replace(new, indexes=indexes, checks=checks)
 
 
-def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index) -> Index:
+def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index, rewrites: bool) -> Index:
     index = replace(
         before,
         predicate=None
         if before.predicate is None
         else expressions.predicate(ddl, new, retyped(ddl, old, new, before.predicate)),
-        columns=tuple(_rebound_part(ddl, old, new, before.method, part) for part in before.columns),
+        columns=tuple(_rebound_part(ddl, old, new, before, part, rewrites) for part in before.columns),
     )
     return replace(index, exclusion=operators_again(ddl, index))
 
 
-def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexColumn) -> IndexColumn:
+def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexColumn, rewrites: bool) -> IndexColumn:
     if before.expression is None:
         after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
     else:
         column_id, text, type_oid = expressions.index_key(ddl, new, retyped(ddl, old, new, before.expression))
-        # The cast has become redundant, which leaves a bare column. Store it as an expression anyway, so that the
-        # definition still matches the stored index entries.
-        if column_id:
-            text, _ = expressions.counted(ddl, new, parse_expression(quote_identifier(column_of(new, column_id).name)))
-        after = replace(before, expression=text, type_oid=type_oid)
-    if after.type_oid != before.type_oid:
-        build.require_order(after.type_oid, method)
-        if method not in ("btree", "hash") and not after.operator_class:
-            require_class(method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
+        if column_id and not rewrites:  # the entries of a plain column may be placed differently
+            column_id, text = 0, naming_expression(ddl, new, column_id)
+        after = replace(before, column_id=column_id, expression=text, type_oid=type_oid)
+    method, declared_type = index.method, after.type_oid
+    sources, is_sorted = CORE | {found.name for found in ddl.catalog.extensions}, method in ("btree", "hash")
+    if not index.constraint and (after.operator_class or not is_sorted):
+        after = for_class(ddl, new, after, method, after.operator_class)
+    if declared_type != before.type_oid or before.expression is not None:
+        if is_sorted:
+            require_keys(after.type_oid, method, enforces=index.primary or index.constraint or index.unique)
+        elif not after.operator_class:
+            require_class(method, after.type_oid, sources)
         if after.operator_class:
-            named = class_named(method, after.operator_class, after.type_oid)
-            if named == default_class(method, after.type_oid):
-                after = replace(after, operator_class="")
+            after = with_class(after, method, after.operator_class, declared_type, sources)
     shown = before.collation or collation_below(old, before)
     if before.collation and shown == (collation_below(new, after) or "default"):
         after = replace(after, collation="")

@@ -44,7 +44,7 @@ from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.self_references import finding
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
-from shardforge.sql.ddl.tables.text_orders import first_text_order, with_text_order
+from shardforge.sql.ddl.tables.text_orders import first_text_order, with_placement, with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type
 from shardforge.sql.ddl.tablespaces import DEFAULT_TABLESPACE, check_tablespace
 from shardforge.sql.ddl.types import require_storable, require_usage
@@ -199,6 +199,7 @@ async def _build(
     for exclusion in definition.exclusions:
         table = await with_exclusion(ddl, table, exclusion)
     table = replace(table, sharding=sharding_for(ddl, table, options))
+    table = replace(table, indexes=tuple(with_placement(table, index) for index in table.indexes))
     if build.placing_key(table) is None:
         table = build.add_rowid(ddl, table)
     table = replace(table, layouts=(build.row_layout(table),))

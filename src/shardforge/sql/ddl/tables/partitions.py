@@ -469,7 +469,8 @@ def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, own:
         plain = (
             replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="") for part in columns
         )
-        return [replace(part, expression=None, grouped=False, sorted_terms=False, key_revision=0) for part in plain]
+        stored = (replace(part, grouped=False, sorted_terms=False, single_key=False, repeated=False) for part in plain)
+        return [replace(part, expression=None, key_revision=0) for part in stored]
 
     columns, include = _columns_for(table, partition, index)
     facts = ("unique", "method", "deferrable", "nulls_not_distinct", "exclusion")

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from shardforge.encoding.keys import can_be_key, is_shape
+from shardforge.encoding.keys import can_be_key
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
@@ -361,10 +361,8 @@ def _key_column(table: Table, name: str, position: int) -> Column:
 
 
 def require_order(type_oid: int, method: str = "btree") -> None:
-    """Raise 42704 or 0A000 if values of the type cannot be keys of an index with this method."""
-    if can_be_key(type_oid) or (method in ("gist", "spgist", "brin") and is_shape(type_oid)):
-        return
-    if type_oid in RECORD_OIDS and method in ("btree", "hash"):
+    """Raise 42704 or 0A000 if values of the type cannot be keys of a btree or hash index."""
+    if can_be_key(type_oid) or type_oid in RECORD_OIDS:
         return  # as in PostgreSQL, an unsortable field fails only when a value is indexed
     found = type_by_oid(type_oid)
     if default_class(method, type_oid) is not None:

@@ -28,12 +28,14 @@ from shardforge.sql.catalog.sharing.libraries import expressions_of, has_uncheck
 from shardforge.sql.catalog.sharing.semantics import Semantics, storable_revision
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.opclasses.registry import can_be_grouped
+from shardforge.sql.opclasses.registry import can_be_grouped, has_key_form
+from shardforge.sql.opclasses.shapes import EXTENTS
 from shardforge.sql.opclasses.terms import needs_sorted_terms
 from shardforge.sql.stored import staleness
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
+from shardforge.versions import ClusterVersion, too_early
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
@@ -144,11 +146,36 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
         replace(part, grouped=place == grouped, sorted_terms=_wants_sorted_terms(index, part))
         for place, part in enumerate(parts)
     )
+    columns = _combined(ddl, replace(index, columns=columns))
     made = with_placement(
         table, replace(index, columns=columns, computed_by=None, semantics=new_semantics(ddl, table, index))
     )
     orders = computing_orders(ddl, table, made)
     return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
+
+
+def _combined(ddl: Ddl, index: Index) -> tuple[IndexColumn, ...]:
+    """Return an index's columns with `single_key` and `repeated` set. Raises: 55000 if a node of 0.6.0 may run."""
+    named = [registered_class(index.method, part) for part in index.columns]
+    has_terms = [one is not None and one.many_keys for one in named]
+    equal = equal_places(index)
+    is_inverted = index.method == "gin" or any(terms and at not in equal for at, terms in enumerate(has_terms))
+    leading = (*has_terms[:-1], True).index(True)
+    repeated = 0 if not is_inverted else len(has_terms) if index.exclusion else leading
+
+    def is_single(at: int, part: IndexColumn) -> bool:
+        if any(has_terms) or is_inverted:
+            return index.method != "gin" and (not has_terms[at] or at in equal)
+        if index.method == "btree" and part.type_oid in EXTENTS:
+            return True
+        return named[at] is None and not has_key_form(part.type_oid)
+
+    single = [is_single(at, part) for at, part in enumerate(index.columns)]
+    if ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
+        if any(single) or (repeated and index.exclusion):
+            raise too_early(f'the combination of operator classes in index "{index.name}"', ClusterVersion.V0_7)
+        repeated = 0  # a GIN index works without it
+    return tuple(replace(part, single_key=single[at], repeated=at < repeated) for at, part in enumerate(index.columns))
 
 
 def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
@@ -169,7 +196,7 @@ def _wants_sorted_terms(index: Index, part: IndexColumn) -> bool:
 def with_placement(table: Table, index: Index) -> Index:
     """Set `scattered`, which distributes an index's entries by their own hash instead of by the shard key.
 
-    This is needed if the index considers two different shard keys equal.
+    This is needed if rows with different shard keys can conflict in the index.
     """
     return replace(index, scattered=is_misplaced(table, replace(index, scattered=False)))
 

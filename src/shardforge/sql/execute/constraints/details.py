@@ -21,6 +21,7 @@ from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.privileges import Access, column_rights, rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.stored.expressions import as_declared
 from shardforge.sql.types.registry import output_function
 
 SHOWN_BYTES: Final = 64
@@ -61,7 +62,8 @@ class Viewer:
 
     def index_key(self, table: Table, index: Index, values: Sequence[Any]) -> str:
         """Format an index entry as `(a, lower(b))=(1, x)`."""
-        parts = [(part.column_id, part.expression, part.type_oid) for part in index.columns]
+        declared = [as_declared(table, part) for part in index.columns]
+        parts = [(part.column_id, part.expression, part.type_oid) for part in declared]
         names, texts = self._parts(table, parts, values)
         return f"({', '.join(names)})=({', '.join(texts)})" if names else ""
 

@@ -9,6 +9,9 @@ before the next begins, so a new range need only be compared with its neighbour 
 per hash bucket, or per class of ranges of similar width. Otherwise the operator class of the column that follows the
 leading `=` columns selects the entries that can conflict.
 
+An inverted index is searched for all columns at once. Its entries repeat a digest of every column, so each entry
+changes when any value does, and a row's first entry can represent the row.
+
 Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_unique_constraint).
 """
 
@@ -33,9 +36,11 @@ from shardforge.sql.execute.constraints.guarded import Conflict, GuardedIndex, N
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
-from shardforge.sql.execute.searches import Lookup, stretches_of
-from shardforge.sql.opclasses.queries import united
+from shardforge.sql.execute.inverted import InvertedReader
+from shardforge.sql.execute.searches import Lookup, stretches_of, term_query
+from shardforge.sql.opclasses.queries import Term, united
 from shardforge.sql.opclasses.ranges import Ranges
+from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.paths.searches import operator_of
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
@@ -50,6 +55,8 @@ OTHERS_EACH: Final = 100
 """The single scan of a large group is abandoned if it finds more than this many entries per new row."""
 COMPARED_MAX: Final = 256
 """An error reports the oldest of at most this many conflicting rows."""
+_ANY_TERM: Final = Term(b"", prefix=True)
+"""Matches each row that has a term in the first column."""
 
 
 class Comparison:
@@ -68,14 +75,13 @@ class Comparison:
             and bool(subtype_of(types[-1]))
             and operators[-1].oprname == "&&"
             and not index.columns[-1].descending
+            and not entries.inverted
         )
         """Whether the rows of a group are disjoint ranges, sorted in index order."""
         self.key = sort_key(types[-1]) or _itself
         self._classes = entries.space.classes
-        self._strategies = [
-            own.strategy(operator_of(row.oprcode, 0, oid, (oid,)))
-            for own, row, oid in zip(self._classes, operators, types, strict=True)
-        ]
+        self._operators = [operator_of(row.oprcode, 0, oid, (oid,)) for row, oid in zip(operators, types, strict=True)]
+        self._strategies = [own.strategy(one) for own, one in zip(self._classes, self._operators, strict=True)]
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:
         """Whether all operators are true.
@@ -102,7 +108,7 @@ class Comparison:
     def lookups(self, values: Values, columns: Iterable[int]) -> list[Lookup]:
         """Return the lookups for the rows that can conflict with a row, in those columns whose classes have one."""
         strategies = ((column, self._strategies[column]) for column in columns if column < len(values))
-        return [Lookup(column, strategy, (values[column],)) for column, strategy in strategies if strategy is not None]
+        return [Lookup(at, self._operators[at], one, (values[at],)) for at, one in strategies if one is not None]
 
     def _reaching(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
         """Sweep from left to right, pairing each row with the earlier ones that extend to it."""
@@ -158,6 +164,7 @@ class Exclusion(GuardedIndex):
     def __init__(self, change: TableChange, writer: RowWriter, entries: IndexWriter) -> None:
         super().__init__(change, writer, entries)
         self._comparison = Comparison(entries)
+        self._terms = InvertedReader(change.table, Access(entries.index), {}) if entries.inverted else None
 
     def exclude(self, one: Values, other: Values, run: Run) -> bool:
         return self._comparison.exclude(one, other, run)
@@ -273,6 +280,10 @@ class Exclusion(GuardedIndex):
         For ranges, each span is read backwards, and reading stops at the first range that starts before the new one and
         is not in `doubtful`.
         """
+        if self._terms is not None:
+            async for other in self._sharing_terms(self._terms, new, skipped, run):
+                yield other
+            return
         are_ranges, key = self._comparison.in_order, self._comparison.key
         spans = self._spans(new, since, run)
         if len(spans) > 1:  # most spans are empty, and a single read identifies them
@@ -284,6 +295,19 @@ class Exclusion(GuardedIndex):
                     yield other
                     if are_ranges and other.entry not in doubtful and key(other.values[-1]) < key(new.values[-1]):
                         break
+
+    async def _sharing_terms(
+        self, reader: InvertedReader, new: NewRow, skipped: Container[bytes], run: Run
+    ) -> AsyncGenerator[_Stored]:
+        """Yield the rows that an inverted index finds for a new row's values."""
+        entries = self._entries
+        query = term_query(entries.space, self._comparison.lookups(new.values, range(len(new.values))), run)
+        row_keys = await reader.row_keys(query or _ANY_TERM, run)
+        for some in portions([(b"", key) for key in each(row_keys)], READ_AT_ONCE):
+            for other in await self._read(some, run):
+                entry = entries.old_entries(other.row, run)[0].key
+                if entry not in skipped:
+                    yield other._replace(entry=entry)
 
     def _spans(self, new: NewRow, since: NewRow | None, run: Run) -> list[Bounds]:
         """Return the spans of the entries that can conflict with a row.

@@ -128,6 +128,7 @@ class IndexWriter:
         """
         self.inverted: bool = self.space.inverted
         """Whether a row has one entry per term of its values, instead of a single entry."""
+        self._repeated: int = self.space.repeated
         self._terms = [one.keys for one in self.space.classes] if self.inverted else []
         self._term_keys = [self.space.term_keys(number) for number in range(len(self._terms))]
 
@@ -179,17 +180,20 @@ class IndexWriter:
         if self._predicate is not None and not self._predicate(row, ctx):
             return keys
         yield_point()  # a row may have thousands of terms
-        primary: bytes = self.space.primary_suffix(self._primary(row))
-        for number, value in enumerate(self._values(row, ctx)):
+        values = self._values(row, ctx)
+        suffix: bytes = self.space.primary_suffix(self._primary(row))
+        for number in range(self._repeated - 1, -1, -1):
+            suffix = self.space.digest(number, values[number]) + suffix
+        for number, value in enumerate(values):
             if value is not None:
-                keys += self._term_keys[number].keys(dict.fromkeys(self._terms[number](value)), primary)
+                keys += self._term_keys[number].keys(dict.fromkeys(self._terms[number](value)), suffix)
         return keys
 
     def changed_entries(self, old: Row, new: Row, ctx: Any) -> tuple[Sequence[Entry], Sequence[Entry]]:
         """Return the entries to remove and those to add when a row is updated without changing its key."""
         if self._has_same_inputs(old, new):
             return (), ()
-        if not self.inverted or self._delete_only:
+        if not self.inverted or self._delete_only or (self._is_guarded and self._repeated > 0):
             before, after = self.old_entries(old, ctx), self.entries(new, ctx)
             return ((), ()) if before == after else (before, after)
         had, has = self._keys_of_terms(old, ctx), self._keys_of_terms(new, ctx)
@@ -229,8 +233,12 @@ class IndexWriter:
         """Add a write of `value` under each of the row's entries."""
         writes = into.writes
         if self.inverted:
-            for key in self._keys_of_terms(row, ctx):
-                writes.append((key, value))
+            if self._is_guarded:
+                for term in self.old_entries(row, ctx) if value is None else self.entries(row, ctx):
+                    into.add(self.leaving(term) if value is None else term, value, place)
+            else:
+                for key in self._keys_of_terms(row, ctx):
+                    writes.append((key, value))
             return
         entry = self.entry(row, ctx)
         if entry is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -24,7 +24,7 @@ from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
 from shardforge.sql.execute.pairs import Fetched, Spans
 from shardforge.sql.opclasses.base import Radius
-from shardforge.sql.opclasses.queries import united
+from shardforge.sql.opclasses.queries import Stretch, united
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
 
@@ -52,6 +52,7 @@ class NearestRows(Operator):
         self._whole = TableScanOperator(node.scan)
         self._top = compiled_top(node.top)
         self._around = compile_expression(node.search.value, {})
+        self._leading = [compile_expression(value, {}) for value in node.leading]
         self._distance = compile_expression(node.search.condition, self.layout)
         self._index = AccessReader(node.scan.table, Access(node.index, not_null=True), {})
         self._space = self._index.space
@@ -73,22 +74,28 @@ class NearestRows(Operator):
     async def _spans_around(self, run: Run) -> list[Bounds] | None:
         """Return the spans that contain the nearest rows, or None if they could be anywhere."""
         wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
-        if not wanted or around is None or self._whole.may_wait:
+        leading = [value_ahead(value, run) for value in self._leading]
+        if not wanted or around is None or None in leading or self._whole.may_wait:
             return None
-        distances = await self._some_distances(around, wanted, run)
+        distances = await self._some_distances(leading, around, wanted, run)
         farthest = heapq.nsmallest(wanted, distances)[-1] if len(distances) >= wanted else math.inf
         if math.isinf(farthest):
             return None
-        return united(self._space.spans_in((), self._radius.within(around, farthest).stretches, None))
+        return united(self._spans_in(leading, self._radius.within(around, farthest).stretches))
 
-    async def _some_distances(self, around: Any, wanted: int, run: Run) -> list[float]:
+    def _spans_in(self, leading: Sequence[Any], stretches: Sequence[Stretch]) -> list[Bounds]:
+        space = self._space
+        of_column = dict(zip([part.column_id for part in space.index.columns], leading, strict=False))
+        return space.spans_in(leading, stretches, [of_column[attnum] for attnum in space.shard_key] or None)
+
+    async def _some_distances(self, leading: Sequence[Any], around: Any, wanted: int, run: Run) -> list[float]:
         """Return the distances of a sample of rows near `around`, sized so that both steps cost about the same."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
         count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
         spans = [
             (span, reverse)
             for stretch, reverse in self._radius.around(around)
-            for span in self._space.spans_in((), (stretch,), None)
+            for span in self._spans_in(leading, (stretch,))
         ]
         row_keys: list[bytes] = []
         for (start, end), reverse in spans:

@@ -14,7 +14,6 @@ from contextlib import closing
 from typing import Final
 
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
 from shardforge.sql.execute.expressions import compile_expression
@@ -28,6 +27,7 @@ from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.opclasses.queries import Term
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
+from shardforge.sql.plan.table_forms import space_of
 
 _ROUNDING: Final = 1e-6
 """A tolerance for rounding, because distances have single precision."""
@@ -49,14 +49,18 @@ class NearestTexts(Operator):
         self._top = compiled_top(node.top)
         self._around = compile_expression(node.search.value, {})
         self._place = node.search.column
-        self._terms = index_layout(node.index).classes[self._place].keys
+        self._leading = [compile_expression(value, {}) for value in node.leading]
+        self._space = space_of(node.scan.table, node.index)
         self._reader = InvertedReader(node.scan.table, Access(node.index), {})
 
     def open(self, run: Run) -> Cursor:
         wanted, text = first_rows(self._top, run), value_ahead(self._around, run)
-        if not wanted or text is None or self.whole.may_wait:
+        leading = [value_ahead(value, run) for value in self._leading]
+        if not wanted or text is None or None in leading or self.whole.may_wait:
             return self.whole.open(run)
-        return _Nearest(self, [Term(term, column=self._place) for term in sorted(set(self._terms(text)))], wanted, run)
+        digests = b"".join([self._space.digest(column, value) for column, value in enumerate(leading)])
+        terms = sorted(set(self._space.classes[self._place].keys(text)))
+        return _Nearest(self, [Term(term, column=self._place, digests=digests) for term in terms], wanted, run)
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
         """Count how many of the terms each row has, by row key. Returns an empty result if memory runs out."""

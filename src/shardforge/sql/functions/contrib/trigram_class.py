@@ -73,8 +73,10 @@ def _trigrams(column: IndexedType) -> Terms:
     def alike(setting: str) -> QueryBuilder:
         def ask(context: Any, text: str) -> KeyQuery:
             pieces = tuple(Term(term) for term in sorted(terms(text)))
-            wanted = max(math.ceil(pg_trgm.limit(context.eval, setting) * len(pieces) - 1e-6), 1)
-            return Some(wanted, pieces) if pieces else None
+            limit = pg_trgm.limit(context.eval, setting)
+            if not pieces or not limit:  # a limit of 0 admits texts that share no trigram
+                return None
+            return Some(max(math.ceil(limit * len(pieces) - 1e-6), 1), pieces)
 
         return ask
 
@@ -93,4 +95,5 @@ def _trigrams(column: IndexedType) -> Terms:
             ("strict_word_similarity_commutator_op", 0): alike("pg_trgm.strict_word_similarity_threshold"),
             ("strict_word_similarity_op", 1): alike("pg_trgm.strict_word_similarity_threshold"),
         },
+        exclusion_operators=("=", "%"),
     )

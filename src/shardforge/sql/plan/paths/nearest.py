@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.indexes import readable
 from shardforge.sql.plan.paths.nearest_vectors import is_vector_distance, with_nearest_vectors
-from shardforge.sql.plan.paths.searches import distances_of
+from shardforge.sql.plan.paths.searches import candidates, distances_of, is_indexed
 from shardforge.sql.plan.paths.terms import KeyColumns
 from shardforge.sql.plan.table_forms import space_of
+
+type _Identity = int | tuple[str | None, int]
+"""Identifies an index column across indexes: its attnum, or its expression and type."""
 
 
 def with_nearest(
@@ -41,12 +46,7 @@ def _below(
         return replace(
             node, inputs=tuple(_below(catalog, one, replace(key, column=one.columns[at]), top) for one in node.inputs)
         )
-    if not isinstance(node, nodes.TableScan) or not node.access.whole:
-        return node
-    # NearestScan reads another index, which would not enforce the access's conditions.
-    if node.access.conditions or not node.access.index.primary:
-        return node
-    if not isinstance(key, tree.Call):
+    if not isinstance(node, nodes.TableScan) or not isinstance(key, tree.Call):
         return node
     table = node.table
     places = KeyColumns(tree.Scan(table, node.alias, tuple(zip(node.columns, node.attnums, strict=True))), catalog)
@@ -54,9 +54,64 @@ def _below(
         for search, distance in distances_of(places, index, key):
             if not readable(catalog, table, index) or node.cost < distance.rows_min * costs.ROW:
                 continue
-            space = space_of(table, index)
-            if space.inverted or (search.column == 0 and space.kind != "colocated"):
+            leading = _leading(places, node, index, search.column)
+            if leading is not None:
                 return nodes.NearestScan(
-                    columns=node.columns, rows=node.rows, scan=node, index=index, search=search, top=top
+                    columns=node.columns,
+                    rows=node.rows,
+                    scan=node,
+                    index=index,
+                    search=search,
+                    leading=leading,
+                    top=top,
                 )
     return node
+
+
+def _leading(places: KeyColumns, scan: nodes.TableScan, index: Index, column: int) -> tuple[Expression, ...] | None:
+    """Return the values of the index's leading columns, or None if the index cannot replace the scan.
+
+    It can replace a scan of the whole table, or one that only equalities on those columns narrow. A sorted index needs
+    a value for each column before `column`.
+    """
+    space, fixed = space_of(scan.table, index), _fixed_by(scan)
+    if fixed is None:
+        return None
+    values: list[Expression] = []
+    for at, part in enumerate(index.columns[: space.repeated if space.inverted else column]):
+        equalities = (
+            search.value
+            for indexed, search in candidates(walk.conjuncts(scan.condition), at, part.type_oid)
+            if search.operator.comparison == EQUAL and not search.many
+            if is_indexed(places, part, indexed) and places.is_known(search.value)
+        )
+        value = fixed.get(_identity(part)) or next(equalities, None)
+        if value is None or not space.classes[at].is_lossless:
+            break
+        values.append(value)
+    taken = index.columns[: len(values)]
+    is_placed = set(space.shard_key) <= {part.column_id for part in taken}
+    is_complete = space.inverted or len(values) == column
+    return tuple(values) if is_placed and is_complete and fixed.keys() <= set(map(_identity, taken)) else None
+
+
+def _identity(part: IndexColumn) -> _Identity:
+    return part.column_id or (part.expression, part.type_oid)
+
+
+def _fixed_by(scan: nodes.TableScan) -> dict[_Identity, Expression] | None:
+    """The values that a scan's access requires of columns, or None if anything other than equalities narrows it."""
+    access = scan.access
+    if access.low or access.high or access.region or access.not_null or access.arms or access.point or access.once:
+        return None
+    parts = access.index.columns
+    if scan.index_only or access.index.predicate is not None or any(part.sort_keys for part in parts):
+        return None
+    if len(access.equal) > len(parts) or any(match.many or match.null for match in access.equal):
+        return None
+    if any(search.many or search.operator.comparison != EQUAL for search in access.searches):
+        return None
+    fixed: dict[_Identity, Expression] = {_identity(parts[search.column]): search.value for search in access.searches}
+    fixed.update(zip(space_of(scan.table, access.index).shard_key, access.shard or (), strict=False))
+    fixed.update(zip(map(_identity, parts), [match.expression for match in access.equal], strict=False))
+    return fixed

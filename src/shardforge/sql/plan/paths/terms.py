@@ -125,6 +125,8 @@ class KeyColumns:
             order = part.recorded_sort_keys  # queries name only older libraries (`sharing.libraries.older_orders`)
             named = unrecorded(order) if is_current(order) else order
             expression = tree.CollationKey(tree.ColumnRef(column, 0), named) if column else None
+        elif expression is not None and expression.type != part.type_oid:  # a column, or another type's class
+            expression = tree.Relabel(expression, part.type_oid)
         new = self._same_column(expression) if isinstance(expression, tree.Relabel) else None
         new = new or KeyColumn(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))

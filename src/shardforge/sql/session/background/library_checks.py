@@ -56,7 +56,7 @@ class LibraryChecks:
         """
         self._reported: dict[TableId, list[str]] = {}
         self._misplaced: set[int] = set()
-        """Tables already reported for indexes in which equal values can be stored apart (see `is_misplaced`)."""
+        """Tables already reported for indexes in which conflicting rows can be stored apart (see `is_misplaced`)."""
 
     async def begin(self) -> None:
         """Start checking the existing tables and any table that changes later. Call this before serving clients."""
@@ -145,7 +145,7 @@ class LibraryChecks:
         """Warn the operator about a table that this node cannot write correctly, before a client runs into it."""
         if table.id not in self._misplaced and any(is_misplaced(table, index) for index in stored_indexes(table)):
             self._misplaced.add(table.id)
-            log.warning('indexes of table "%s" distinguish spellings of its shard key until REINDEX', table.name)
+            log.warning('indexes of table "%s" miss conflicts between different shard keys until REINDEX', table.name)
         lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
         if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
             lacking.append("the bounds of its partitions")
