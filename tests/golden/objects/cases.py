@@ -69,6 +69,7 @@ class Subject(NamedTuple):
 
 
 _TABLE = "CREATE TABLE s.t (id int CONSTRAINT k PRIMARY KEY, a int CONSTRAINT positive CHECK (a > 0), b text)"
+_GENERATED = "ALTER TABLE s.t ADD twice int GENERATED ALWAYS AS (a * 2) STORED"
 _GREATER = "CREATE FUNCTION s.f(int, int) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT $1 > $2'"
 _SIGN = "CREATE OPERATOR s.### (leftarg = int, rightarg = int, function = s.f)"
 _ENUM = "CREATE TYPE s.e AS ENUM ('x', 'y')"
@@ -88,7 +89,6 @@ _OF_COLUMN = (
     "CREATE STATISTICS s.both_columns ON a, b FROM s.t",
     "CREATE TRIGGER watching BEFORE UPDATE OF a ON s.t FOR EACH ROW EXECUTE FUNCTION fired()",
     "CREATE TRIGGER comparing BEFORE UPDATE ON s.t FOR EACH ROW WHEN (NEW.a > 1) EXECUTE FUNCTION fired()",
-    "ALTER TABLE s.t ADD twice int GENERATED ALWAYS AS (a * 2) STORED",
     "CREATE SEQUENCE s.numbers OWNED BY s.t.a",
     "CREATE TABLE drawing (n bigint DEFAULT nextval('s.numbers'))",
     "CREATE PUBLICATION changes FOR TABLE s.t (id, a) WHERE (a > 0)",
@@ -118,7 +118,7 @@ SUBJECTS = {
     "table": Subject(
         "TABLE s.t",
         "'table', '{s,t}', '{}'",
-        (_TABLE, *_READERS, *_OF_COLUMN, _REFERRING, "CREATE TABLE child () INHERITS (s.t)"),
+        (_TABLE, _GENERATED, *_READERS, *_OF_COLUMN, _REFERRING, "CREATE TABLE child () INHERITS (s.t)"),
     ),
     "row type": Subject("TABLE s.t", "'table', '{s,t}', '{}'", (_TABLE, *_of_type("s.t", *_CONVERTED))),
     "partitioned table": Subject("TABLE s.t", "'table', '{s,t}', '{}'", _PARTED),
@@ -126,7 +126,7 @@ SUBJECTS = {
     "column": Subject(
         "COLUMN s.t.a",
         "'table column', '{s,t,a}', '{}'",
-        (_TABLE, *_READERS, *_OF_COLUMN),
+        (_TABLE, _GENERATED, *_READERS, *_OF_COLUMN),
         "ALTER TABLE s.t DROP a",
         "ALTER TABLE s.t RENAME a TO renamed",
     ),
@@ -302,7 +302,8 @@ SUBJECTS = {
     ),
 }
 
-_PRESENT = """(SELECT DISTINCT classid, objid, objsubid FROM pg_depend WHERE objid >= 16384) o,
+_OF_USERS = "(objid >= 16384 OR classid = 'pg_default_acl'::regclass)"
+_PRESENT = f"""(SELECT DISTINCT classid, objid, objsubid FROM pg_depend WHERE {_OF_USERS}) o,
     pg_identify_object(classid, objid, objsubid) i"""
 _ABSENT_HERE = r"pg_toast|RI_Constraint|^(function s\.r(_multirange)?\(|cast from s\.r to)"
 """Matches the objects that only PostgreSQL creates: TOAST tables, foreign key triggers, and constructors of ranges."""
@@ -311,10 +312,12 @@ IDENTITIES = f"""SELECT * FROM (SELECT pg_describe_object(classid, objid, objsub
     a.object_names, a.object_args FROM {_PRESENT},
     pg_identify_object_as_address(classid, objid, objsubid) a) x WHERE d !~ '{_ABSENT_HERE}'"""
 DEPENDENCIES = f"""SELECT DISTINCT * FROM (SELECT pg_describe_object(classid, objid, objsubid) AS d,
-    pg_describe_object(refclassid, refobjid, refobjsubid) AS r, deptype FROM pg_depend WHERE objid >= 16384) x
-    WHERE d !~ '{_ABSENT_HERE}' AND r !~ '^language '"""
+    pg_describe_object(refclassid, refobjid, refobjsubid) AS r, deptype FROM pg_depend WHERE {_OF_USERS}) x
+    WHERE d !~ '{_ABSENT_HERE}' AND r !~ '^language '
+    AND NOT (deptype = 'n' AND (d LIKE 'rule % on ' || r OR d LIKE 'type %[]'))"""
+"""Omits the rows that decide nothing: on languages, of a rule on its own relation, and of an array on a collation."""
 SURVIVORS = f"""SELECT * FROM (SELECT DISTINCT pg_describe_object(classid, objid, objsubid) AS d FROM pg_depend
-    WHERE objid >= 16384) x WHERE d !~ '{_ABSENT_HERE}'"""
+    WHERE {_OF_USERS}) x WHERE d !~ '{_ABSENT_HERE}'"""
 ROLES = """SELECT pg_describe_object(classid, objid, objsubid), refobjid::regrole, deptype FROM pg_shdepend
     WHERE refobjid >= 16384"""
 _ADDRESS = "current_setting('the.class')::oid, current_setting('the.oid')::oid, current_setting('the.column')::int"

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
+from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.versions import ClusterVersion, Declared
 
@@ -175,6 +175,11 @@ class NamedObjects:
     def __iter__(self) -> Iterator[NamedObject]:
         return iter(self._by_id.values())
 
+    @property
+    def by_id(self) -> SharedMap[int, NamedObject]:
+        """Every object, by its oid."""
+        return shared(self._by_id)
+
     def get(self, oid: int) -> NamedObject | None:
         """Look up an object by oid."""
         return self._by_id.get(oid)
@@ -214,10 +219,6 @@ class NamedObjects:
         """The extended statistics of one table, oldest first."""
         return self._group(("table", table_id))
 
-    def over_expressions(self) -> list[ExtendedStatistics]:
-        """The extended statistics that have expressions, oldest first."""
-        return self._group("expressions")
-
     def _group(self, key: object) -> list[Any]:
         return [self._by_id[oid] for oid in members(self._groups, key)]
 
@@ -226,5 +227,4 @@ def _groups_of(found: NamedObject | None) -> list[object]:
     if found is None:
         return []
     table = [("table", found.table)] if isinstance(found, ExtendedStatistics) else []
-    computed = ["expressions"] if isinstance(found, ExtendedStatistics) and found.expressions else []
-    return [type(found), ("schema", found.schema_id), *table, *computed]
+    return [type(found), ("schema", found.schema_id), *table]

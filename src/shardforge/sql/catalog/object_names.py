@@ -217,12 +217,6 @@ def object_name(catalog: CatalogSnapshot, found: NamedObject, search_path: Seque
     return quote_qualified(schema.name, found.name)
 
 
-def described(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> str:
-    """Describe an object for messages, such as `collation loose`."""
-    method = method_of(found) and f" for access method {method_of(found)}"
-    return f"{KIND_OF[type(found)]} {object_name(catalog, found, search_path)}{method}"
-
-
 def dictionaries_of(configuration: SearchConfiguration) -> set[int]:
     """The oids of a configuration's dictionaries, except the built-in ones."""
     used = {oid for mapping in configuration.mappings for oid in mapping.dictionaries}

@@ -11,6 +11,7 @@ from typing import Any
 
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog.routines import Known
 
 
 class Referrers:
@@ -27,9 +28,15 @@ class Referrers:
         before: SharedMap[int, Any] = other.objects if other else SharedMap()
         for oid in objects.changed_keys(before):
             yield_point()
-            old, new = (named(some[oid]) if oid in some else () for some in (before, objects))
+            old, new = (named(_descriptor(some[oid])) if oid in some else () for some in (before, objects))
             move_member(self._users, oid, old, new)
 
     def of(self, keys: Iterable[object]) -> list[Any]:
         """The objects that reference any of the keys, oldest first."""
-        return [self.objects[oid] for oid in sorted({oid for key in keys for oid in members(self._users, key)})]
+        return [
+            _descriptor(self.objects[oid]) for oid in sorted({oid for key in keys for oid in members(self._users, key)})
+        ]
+
+
+def _descriptor(found: Any) -> Any:
+    return found.routine if isinstance(found, Known) else found

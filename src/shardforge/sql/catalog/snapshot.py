@@ -11,15 +11,14 @@ path, unless the path names one of the two explicitly. Source: PostgreSQL 15, sr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import count
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, count
 from typing import Any, Final, get_args
 
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
     CompositeType,
     Database,
     Domain,
@@ -33,7 +32,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.extensions import Extension, Extensions
-from shardforge.sql.catalog.kinds import KIND_OF, Change, IndexRelation, Relation, StoredRelation
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor, IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.named_objects import (
     NamedObject,
     NamedObjects,
@@ -42,7 +41,7 @@ from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.referrers import Referrers
 from shardforge.sql.catalog.relations import VirtualTable, VirtualTables
 from shardforge.sql.catalog.roles import PREDEFINED
-from shardforge.sql.catalog.routines import Known, RoutineIndex
+from shardforge.sql.catalog.routines import RoutineIndex
 from shardforge.sql.catalog.statistics import DatabaseStatistics, TableStatistics
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.catalog.usertypes import UserTypes
@@ -403,20 +402,23 @@ class CatalogSnapshot:
         """
         return self._referrers(named, self.relations_by_id).of(keys)
 
-    def types_referring(self, keys: Iterable[object], named: Named[UserType]) -> list[UserType]:
-        """As `referring`, for types."""
-        return self._referrers(named, self.user_types.by_id).of(keys)
+    def descriptors_referring(self, keys: Collection[object], named: Named[Any]) -> list[Any]:
+        """As `referring`, for relations, types, routines, named objects and schemas."""
+        sets = (self._relations, self.user_types.by_id, self.routines.by_id, self.objects.by_id, self._schemas)
+        return [one for number, some in enumerate(sets) for one in self._referrers(named, some, number).of(keys)]
 
-    def routines_referring(self, keys: Iterable[object], named: Named[Known]) -> list[Routine]:
-        """As `referring`, for user-defined routines."""
-        found: list[Known] = self._referrers(named, self.routines.by_id).of(keys)
-        return [known.routine for known in found if known.routine.id >= FIRST_USER_OID]
-
-    def _referrers(self, named: Named[Any], objects: SharedMap[int, Any]) -> Referrers:
-        found: Referrers | None = self.derived.get(named)
+    def _referrers(self, named: Named[Any], objects: SharedMap[int, Any], number: int = 0) -> Referrers:
+        found: Referrers | None = self.derived.get((named, number))
         if found is None or found.objects is not objects:
-            found = self.derived[named] = Referrers(named, objects, found)
+            found = self.derived[named, number] = Referrers(named, objects, found)
         return found
+
+    def descriptors(self) -> Iterator[Descriptor]:
+        """Every stored object inside the database."""
+        schemas = (schema for schema in self.schemas() if schema.database_id)
+        return chain(
+            self.relations(), self.types(), self.extensions, self.routines.descriptors(), self.objects, schemas
+        )
 
     def triggered(self) -> Iterator[Table | View]:
         """Every table and view with triggers."""

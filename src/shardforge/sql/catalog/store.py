@@ -456,16 +456,7 @@ class CatalogStore:
     def contents(self, database: str) -> list[Change]:
         """The changes that remove everything in a database."""
         inside = self.current(database)
-        oid = inside.database.id
-        stored = [s for s in inside.schemas() if s.database_id]
-        return [
-            *(Change("relation", oid, r.id, None) for r in inside.relations()),
-            *(Change("type", oid, e.id, None) for e in inside.types()),
-            *(Change("extension", oid, e.id, None) for e in inside.extensions),
-            *(Change("routine", oid, routine.id, None) for routine in inside.routines.descriptors()),
-            *(Change(KIND_OF[type(known)], oid, known.id, None) for known in inside.objects),
-            *(Change("schema", oid, s.id, None) for s in stored),
-        ]
+        return [Change(KIND_OF[type(one)], inside.database.id, one.id, None) for one in inside.descriptors()]
 
     def _install_databases(self, changes: Collection[Change]) -> None:
         snapshot = next(iter(self._current.values()))  # every snapshot has all roles and databases

@@ -104,11 +104,6 @@ def declared_name(oid: int, typmod: int | None, catalog: CatalogSnapshot, search
     return visible_types(f"{STORED_DOMAIN}{oid - is_array}{'[]' * is_array}", catalog, search_path)
 
 
-def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
-    """The name of a cast, for messages."""
-    return f"cast from {' to '.join(visible_types(format_type(oid), catalog, search_path) for oid in ends)}"
-
-
 def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
     """The routine's SQL name, schema-qualified unless it is the first in the path with its signature."""
     wanted = signature(routine)

@@ -32,8 +32,6 @@ from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.replication.descriptors import Publication
-from shardforge.sql.catalog.replication.publishing import publications
-from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -76,10 +74,6 @@ def _forms(holder: object) -> list[ClusterVersion]:
     return found if all(map(has_bindings, all_expressions_of(holder))) else [*found, ClusterVersion.V0_7]
 
 
-def _routine_forms(known: Known) -> list[ClusterVersion]:
-    return _forms(known.routine)
-
-
 def may_need_conversion(holder: object) -> bool:
     """Whether a descriptor may contain a definition in the format of an earlier release."""
     return bool(_forms(holder))
@@ -88,13 +82,7 @@ def may_need_conversion(holder: object) -> bool:
 def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> list[Holder]:
     """The objects that may need conversion and that a cluster at `version` can convert."""
     keys = [one for one in ClusterVersion if one <= version]
-    found = [*catalog.referring(keys, _forms), *catalog.routines_referring(keys, _routine_forms)]
-    others = (
-        [*catalog.types_referring(keys, _forms), *catalog.objects.over_expressions(), *publications(catalog)]
-        if version > OLDEST
-        else []
-    )
-    return [one for one in (*found, *filter(_forms, others)) if isinstance(one, Holder)]
+    return [one for one in catalog.descriptors_referring(keys, _forms) if isinstance(one, Holder)]
 
 
 async def convert(ddl: Ddl, holder: Holder) -> list[str]:

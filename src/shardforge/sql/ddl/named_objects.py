@@ -13,11 +13,9 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Schema
 from shardforge.sql.catalog.kinds import BY_STRUCT, KIND_OF
 from shardforge.sql.catalog.named_objects import (
     NamedObject,
-    OperatorClass,
-    OperatorFamily,
     method_of,
 )
-from shardforge.sql.catalog.object_names import described, for_method, object_named, require_method
+from shardforge.sql.catalog.object_names import for_method, object_named
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -100,30 +98,14 @@ async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObje
     await ddl.revise(found, comment=text)
 
 
-def dropped_object[Kind: NamedObject](
+def optional_object[Kind: NamedObject](
     ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool
 ) -> Kind | None:
-    """Resolve the object to drop. With `missing_ok`, a missing one yields a notice and None.
-
-    Raises: 42704, 3F000, 2BP01.
-    """
-    if kind in (OperatorClass, OperatorFamily):
-        require_method(ddl.catalog, names[0])  # an unknown access method is an error even with IF EXISTS
+    """Resolve an object. With `missing_ok`, a missing one yields a notice and None. Raises: 42704, 3F000."""
     try:
-        found = object_named(ddl.catalog, kind, names, ddl.search_path)
+        return object_named(ddl.catalog, kind, names, ddl.search_path)
     except QueryError as error:
         if not missing_ok or error.sqlstate not in ("42704", "3F000"):
             raise
-        ddl.notice(f"{error.message}, skipping".replace(' for encoding "UTF8"', ""))
+        ddl.notice(f"{error.message}, skipping")
         return None
-    if found.id >= FIRST_USER_OID:
-        return found
-    what = described(ddl.catalog, found, ddl.search_path)
-    owner = ddl.catalog.extensions.owner_of(found.id)
-    if owner is None:
-        raise QueryError(f"cannot drop {what} because it is required by the database system", "2BP01")
-    raise QueryError(
-        f"cannot drop {what} because extension {owner.name} requires it",
-        "2BP01",
-        hint=f"You can drop extension {owner.name} instead.",
-    )

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Domain, Routine, Schema, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension, InitialPrivileges
 from shardforge.sql.catalog.grants import Grant
-from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import Collation, OfMethod, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
@@ -60,17 +60,12 @@ def members_of(catalog: CatalogSnapshot, extension: Extension) -> list[Member]:
     """All stored members of an extension."""
     found = list(objects_by_oid(catalog, extension.members).values())
     if not extension.from_files:
-        found += catalog.referring([extension.name], _named_by_relation)
-        found += catalog.types_referring([extension.name], _named_by_type)
+        found += catalog.descriptors_referring([extension.name], _named_extension)
     return found
 
 
-def _named_by_relation(relation: StoredRelation) -> list[str]:
-    return [relation.extension] if isinstance(relation, View) and relation.extension else []
-
-
-def _named_by_type(found: UserType) -> list[str]:
-    return [found.extension] if isinstance(found, Domain) and found.extension else []
+def _named_extension(found: Descriptor) -> list[str]:
+    return [found.extension] if isinstance(found, View | Domain) and found.extension else []
 
 
 def extension_with(catalog: CatalogSnapshot, member: Member) -> Extension | None:

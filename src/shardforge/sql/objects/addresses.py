@@ -203,16 +203,3 @@ def _of_column(catalog: CatalogSnapshot, address: Address) -> Iterator[tuple[Any
             has_default = column.default is not None or column.generated is not None
             if column.id == address.column and not column.dropped and (address.catalog == kinds.CLASS or has_default):
                 yield relation, column
-
-
-def comment_of(found: Located) -> str | None:
-    """An object's comment. The comments on columns and constraints are stored in maps of their holders."""
-    address, holder, part = found
-    if address.catalog == kinds.CONSTRAINT:
-        comments: dict[Any, str] = getattr(holder, "constraint_comments", {})
-        return comments.get(part.name if isinstance(holder, Table) else address.oid)
-    if isinstance(part, Column):
-        is_column = address.catalog == kinds.CLASS and isinstance(holder, Table | View)
-        return getattr(holder, "column_comments", {}).get(part.id) if is_column else None
-    has_own = part is not holder or found.is_holder
-    return getattr(part, "comment", None) if has_own else None

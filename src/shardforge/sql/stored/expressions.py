@@ -24,7 +24,7 @@ from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.routines import operator_by_oid
 from shardforge.sql.bind.tables import NEXTVAL, SYSTEM_COLUMNS
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Sequence, Table, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Sequence, Table, View, fields_of
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext, value_table
 from shardforge.sql.catalog.expressions.form import (
     OWN_ROW,
@@ -346,7 +346,7 @@ def refers_to(text: str, column: Column) -> bool:
     return column.name in _column_names(text)
 
 
-def columns_in(table: Table, text: str) -> frozenset[int]:
+def columns_in(table: Table | View, text: str) -> frozenset[int]:
     """The ids of the columns that a stored expression names. This works even if it no longer binds."""
     return frozenset(column.id for column in fields_of(table) if refers_to(text, column))
 

@@ -18,7 +18,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.named_objects import altered_object, dropped_object
+from shardforge.sql.ddl.named_objects import altered_object, optional_object
 from shardforge.sql.ddl.names import strings
 from shardforge.sql.ddl.replication.options import Options
 from shardforge.sql.replication.pgoutput import LSN_FORM, lsn_of, lsn_text
@@ -221,7 +221,7 @@ async def _position_to_skip(session: SessionState, found: Subscription, text: st
 async def drop(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run DROP SUBSCRIPTION, which also drops the slot on the source."""
     ddl = await _begin_ddl(session, prepared)
-    found = dropped_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
+    found = optional_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
     if found is None:
         return Outcome("DROP SUBSCRIPTION")
     if session.access is not None:

@@ -12,6 +12,7 @@ from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.objects.graph import unique_indexes
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
@@ -165,12 +166,7 @@ def _not_nulls(snapshot: CatalogSnapshot, table: Table) -> Iterator[Record]:
 
 def referenced_index(target: Table, columns: tuple[int, ...]) -> Index | None:
     """The unique index that a foreign key to these columns relies on."""
-    wanted = sorted(columns)
-    for index in target.indexes:
-        found = sorted(part.column_id for part in index.columns)
-        if index.unique and index.predicate is None and found == wanted:
-            return index
-    return None
+    return next(iter(unique_indexes(target, columns)), None)
 
 
 def _foreign_key(snapshot: CatalogSnapshot, table: Table, key: ForeignKey) -> Record:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
@@ -405,33 +405,23 @@ def pg_sequence(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-class Meaning(NamedTuple):
-    """The facts learned by binding a view's query."""
-
-    targets: str
-    """The origins of its columns, as a node tree. PostgREST reads it to find the foreign keys behind views."""
-    keys: frozenset[int]
-    """The primary key constraints that its GROUP BY relies on for functionally dependent columns."""
-
-
-_MEANINGS: Final[dict[tuple[int, int], tuple[View, Meaning]]] = {}
-"""Caches each view's `Meaning` by (database oid, view oid).
+_TARGET_LISTS: Final[dict[tuple[int, int], tuple[View, str]]] = {}
+"""Caches each view's target list by (database oid, view oid).
 
 An entry is valid only for the same `View` object. A catalog version would not do, because it can recur after a
 rollback.
 """
 
 
-def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
-    """Bind a view's query, or take its `Meaning` from the cache."""
+def _target_list(ctx: VirtualContext, oid: int, view: View) -> str:
+    """The origins of a view's columns, as a node tree. PostgREST reads it to find the foreign keys behind views."""
     snapshot = ctx.snapshot
-    known = _MEANINGS.get((snapshot.database.id, oid))
+    known = _TARGET_LISTS.get((snapshot.database.id, oid))
     if known is not None and known[0] is view:
         return known[1]
-    keys: set[int] = set()
     # Bind the query only to resolve names, so that row security policies and unpopulated materialized views below it
     # raise no error.
-    environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
+    environment = BindEnvironment(snapshot, view.search_path, ctx.settings)
     try:
         outputs = bind_view(Scope(Shared(environment.for_definition())), view).outputs
     except QueryError as error:
@@ -444,9 +434,8 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
         for number, output in enumerate(outputs, start=1)
     ]
     targets = f"({{QUERY :commandType 1 :targetList ({' '.join(entries)}) :override 0}})"
-    made = Meaning(targets, frozenset(keys))
-    _MEANINGS[snapshot.database.id, oid] = view, made
-    return made
+    _TARGET_LISTS[snapshot.database.id, oid] = view, targets
+    return targets
 
 
 @rows_of("pg_rewrite")
@@ -461,7 +450,7 @@ def pg_rewrite(ctx: VirtualContext) -> Iterator[Record]:
             "ev_enabled": "O",
             "is_instead": True,
             "ev_qual": "<>",
-            "ev_action": meaning(ctx, relation.id, view).targets,
+            "ev_action": _target_list(ctx, relation.id, view),
         }
     for owner, rule in ruled(ctx.snapshot):
         yield {

@@ -7,8 +7,6 @@ Source: PostgreSQL 15, src/backend/commands/dropcmds.c (does_not_exist_skipping)
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 from shardforge.errors import QueryError, unsupported
@@ -32,14 +30,3 @@ def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
             raise QueryError(f"cannot drop {word} {names[-1]} because {needs}", "2BP01")
         ddl.skip_missing(f'{word} "{".".join(names)}" does not exist', "42704", missing_ok=bool(node.get("missing_ok")))
     return f"DROP {sql_words(kind)}"
-
-
-@contextmanager
-def skipping(ddl: Ddl, node: Node) -> Iterator[None]:
-    """With IF EXISTS, turn the error for a missing object, schema or argument type into a notice."""
-    try:
-        yield
-    except QueryError as error:
-        if not node.get("missing_ok") or error.sqlstate not in ("3F000", "42704"):
-            raise
-        ddl.notice(f"{error.message}, skipping")

@@ -10,24 +10,21 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import BY_SYNTAX, Descriptor, StoredRelation
-from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl import named_objects, names
-from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.extensions.dropping import locked_members
-from shardforge.sql.ddl.extensions.guards import describe_member
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.extensions.guards import describe_member, locked_members
 from shardforge.sql.ddl.extensions.installing import altered_extension
+from shardforge.sql.ddl.objects.lookup import find_object, lock_holder, relocated, require_owner
 from shardforge.sql.ddl.privileges import ownership
-from shardforge.sql.ddl.routines.functions import altered_routine
-from shardforge.sql.ddl.routines.operators import altered_operator
-from shardforge.sql.ddl.usertypes.casts import altered_cast
-from shardforge.sql.ddl.usertypes.common import altered_type, is_taken
+from shardforge.sql.ddl.usertypes.common import is_taken
 from shardforge.sql.extensions import members
 from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.extensions.members import Described, Member, oid_of
+from shardforge.sql.objects.addresses import address_of, locate
+from shardforge.sql.objects.identities import describe
 
 
 async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
@@ -61,7 +58,7 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
     if kind in ("DATABASE", "EXTENSION", "INDEX", "PUBLICATION", "ROLE", "STATISTIC_EXT", "SUBSCRIPTION", "TABLESPACE"):
         raise QueryError("cannot add an object of this type to an extension", "42P17")
     extension = await altered_extension(ddl, node["extname"], TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    member = await _locked(ddl, await _find(ddl, node["objtype"], node["object"]))
+    member = await _locked(ddl, node["objtype"], node["object"])
     holder, what = members.extension_with(ddl.catalog, member), describe_member(ddl, member)
     if node["action"] < 0:
         if holder is None or holder.id != extension.id:
@@ -81,43 +78,18 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
     return "ALTER EXTENSION"
 
 
-async def _find(ddl: Ddl, kind: str, target: Node) -> object:
-    if kind in names.RELATION_KINDS:
-        relation = names.find_dotted(ddl, names.strings(target["List"]["items"]))
-        if not names.is_of_kind(relation, kind):
-            raise names.refuse_kind(relation, BY_SYNTAX[kind].word)
-        return relation
-    if kind in named_objects.KINDS:
-        return object_named(ddl.catalog, named_objects.KINDS[kind], named_objects.name_parts(target), ddl.search_path)
-    match kind:
-        case "OBJECT_TYPE" | "OBJECT_DOMAIN":
-            wanted = Domain if kind == "OBJECT_DOMAIN" else None
-            return await altered_type(ddl, names.strings(target["TypeName"]["names"]), wanted)
-        case "OBJECT_FUNCTION" | "OBJECT_PROCEDURE" | "OBJECT_ROUTINE" | "OBJECT_AGGREGATE":
-            return altered_routine(ddl, target["ObjectWithArgs"], kind, "ALTER EXTENSION with")
-        case "OBJECT_OPERATOR":
-            return altered_operator(ddl, target["ObjectWithArgs"])[1]
-        case "OBJECT_CAST":
-            return altered_cast(ddl, target)
-        case "OBJECT_SCHEMA":
-            return ddl.catalog.schema_for_lookup(target["String"]["sval"], ddl.search_path)
-    raise unsupported(f"ALTER EXTENSION ... ADD or DROP {names.sql_words(kind)}")
-
-
-async def _locked(ddl: Ddl, found: object) -> Member:
+async def _locked(ddl: Ddl, syntax: str, target: Node) -> Member:
     """Check that the user owns an object, and lock it against a concurrent DROP or ALTER EXTENSION ... ADD."""
-    if not isinstance(found, Member) or (oid_of(found) < FIRST_USER_OID and oid_of(found) != PUBLIC_SCHEMA):
+    address = find_object(ddl, syntax, target)
+    found = locate(ddl.catalog, address)
+    if found is None or (address.oid < FIRST_USER_OID and address.oid != PUBLIC_SCHEMA):
         raise unsupported("ALTER EXTENSION with a built-in object")
-    stored: Descriptor
-    if isinstance(found, Operator | Cast):
-        stored = next(one for one in ddl.catalog.routines.called() if found.oid in members.objects_in(one))
-    else:
-        stored = found
-        ddl.require_owner(found)
-    await ddl.acquire(ddl.change(stored), TableLockMode.SHARE_UPDATE_EXCLUSIVE, stored.name)
-    if ddl.current(ddl.change(stored)) != stored:
-        raise OutdatedError
-    return found
+    if not isinstance(found.part, Member) or address_of(found.part) != address:
+        raise unsupported(f"ALTER EXTENSION with {describe(ddl.catalog, ddl.search_path, address)}")
+    require_owner(ddl, found, syntax, target)
+    await lock_holder(ddl, found.holder, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+    member: Member = relocated(ddl, address).part
+    return member
 
 
 # ---- SET SCHEMA ----------------------------------------------------------------------------------

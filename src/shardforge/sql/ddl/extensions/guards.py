@@ -1,41 +1,27 @@
-"""Protects the members of an extension, which are the objects that belong to it.
-
-DROP calls `check_droppable`, so that a member is dropped only with its extension or by that extension's script. CREATE
-calls `check_reusable`, so that a script cannot take over an existing object that is not a member.
-"""
+"""Locks the members of an extension, and prevents its script from taking over objects that are not members."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Schema
-from shardforge.sql.catalog.routine_parts import Cast, Operator
-from shardforge.sql.catalog.typenames import cast_name
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.descriptions import describe, describe_operator
-from shardforge.sql.extensions.members import Member, extension_with
+from shardforge.sql.extensions.members import Described, Member, extension_with, members_of
+from shardforge.sql.objects.addresses import address_of
+from shardforge.sql.objects.identities import describe
 
 
 def describe_member(ddl: Ddl, member: Member) -> str:
     """Describe an extension member for a message."""
-    if isinstance(member, Operator):
-        return describe_operator(ddl.catalog, member, ddl.search_path)
-    if isinstance(member, Cast):
-        return cast_name(ddl.catalog, (member.source, member.target), ddl.search_path)
-    return f"schema {member.name}" if isinstance(member, Schema) else describe(ddl, member)
+    return describe(ddl.catalog, ddl.search_path, address_of(member))
 
 
-def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] = ()) -> None:
-    """Raise 2BP01 if any of the objects belongs to an extension that is not in `dropped`."""
-    free = {ddl.ctx.installing, *dropped}
-    for found in objects:
-        if isinstance(found, Member) and (holder := extension_with(ddl.catalog, found)) and holder.id not in free:
-            raise QueryError(
-                f"cannot drop {describe_member(ddl, found)} because extension {holder.name} requires it",
-                "2BP01",
-                hint=f"You can drop extension {holder.name} instead.",
-            )
+async def locked_members(ddl: Ddl, extension: Extension) -> list[Member]:
+    """Lock the members of an already locked extension exclusively, and return their latest descriptors."""
+    for member in members_of(ddl.catalog, extension):
+        if isinstance(member, Described):
+            await ddl.acquire(ddl.change(member), TableLockMode.ACCESS_EXCLUSIVE, member.name)
+    return members_of(ddl.catalog, extension)
 
 
 def check_reusable(ddl: Ddl, found: object) -> None:

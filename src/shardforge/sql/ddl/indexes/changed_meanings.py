@@ -10,21 +10,21 @@ from __future__ import annotations
 
 import dataclasses
 
-from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import bind_table_expression, tree, walk
 from shardforge.sql.bind.equality import same
 from shardforge.sql.catalog.descriptors import Routine, RowType, Table, fields_of
+from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.form import has_whole_row
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.indexes.reindex import rebuild
+from shardforge.sql.objects.graph import referrers, tables_referring
 
 
 async def refresh_indexes(ddl: Ddl) -> None:
@@ -42,9 +42,8 @@ async def refresh_indexes(ddl: Ddl) -> None:
             row_types.add(new.type_oid)
     if routines:
         tables |= await _callers(ddl, routines)
-    for oid in row_types:
-        mentions = ReverseIndex(ddl.catalog)
-        tables.update(user.id for user in (mentions.users((oid,)) if oid in ROW_OIDS else mentions.relations(oid)))
+    if row_types:
+        tables.update(user.id for user in tables_referring(ddl.catalog, row_types))
     for oid in each(sorted(tables)):
         if (table := ddl.catalog.table_by_id(oid)) is not None:
             _check_partition_key(ddl, table, routines, row_types)
@@ -72,8 +71,9 @@ async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
         if oid not in reached and (known := ddl.catalog.routines.get(oid)) is not None:
             reached.add(oid)
             await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that adds a call must lock it
-            waiting += [other.id for other in ReverseIndex(ddl.catalog).signatures(oid)]
-    tables = [user for user in ReverseIndex(ddl.catalog).relations(*reached) if isinstance(user, Table)]
+            callers = (one for one in referrers(ddl.catalog, (oid,)) if isinstance(one, Routine))
+            waiting += [one.id for one in callers if any(oid in routines_named(text) for text in expressions_of(one))]
+    tables = tables_referring(ddl.catalog, reached)
     for table in tables:
         await ddl.acquire(ddl.change(table), TableLockMode.SHARE_UPDATE_EXCLUSIVE, table.name)
     return {table.id for table in tables}

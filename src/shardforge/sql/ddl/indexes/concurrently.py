@@ -41,9 +41,10 @@ from shardforge.sql.ddl.backfill.by_rows import duplicate, entries_of, row_write
 from shardforge.sql.ddl.backfill.by_workers import fill_by_files
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.create_index import define_index
-from shardforge.sql.ddl.indexes.drop_index import check_droppable, release_unique
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.objects.addresses import address_of
+from shardforge.sql.objects.cascade import Cascade
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 
 ROWS_A_BATCH: Final = limits.declare(__name__, "ROWS_A_BATCH", 200, small=3)
@@ -214,8 +215,7 @@ async def retire(ddl: Ddl, which: IndexId) -> bool:
         return True
     table, index = found
     if index.state == "public":
-        check_droppable(ddl, table, index)
-        await release_unique(ddl, table, index, f"index {index.name}", cascade=False)
+        Cascade(ddl.catalog, ddl.search_path, [address_of(index)]).report(cascade=False)
         await _set_state(ddl, table, index, "write_only")
         return False
     if index.state == "write_only":

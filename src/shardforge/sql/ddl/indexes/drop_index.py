@@ -2,76 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.dependencies import Dependents
-from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.plan import DropPlan, settle
-from shardforge.sql.ddl.tables.in_use import refuse_in_use
-
-
-async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: bool) -> None:
-    """Execute DROP INDEX. Raises: 2BP01 if a constraint owns the index or a foreign key relies on it."""
-    for item in found:
-        table = await ddl.lock_exclusively(item.table)
-        await refuse_in_use(ddl, table, "DROP INDEX")
-        index = next((i for i in table.indexes if i.id == item.index.id), None)
-        if index is None:
-            raise QueryError(f'index "{item.index.name}" does not exist', "42704")
-        check_droppable(ddl, table, index)
-        await release_unique(ddl, table, index, f"index {index.name}", cascade=cascade)
-        await remove_index(ddl, table, index)
-        if table.partitions:
-            from shardforge.sql.ddl.tables.partitions import pass_on  # that module imports this one
-
-            await pass_on(ddl, table)
-
-
-def check_droppable(ddl: Ddl, table: Table, index: Index) -> None:
-    """Raises: 2BP01 for an index that belongs to a constraint, or to the index of a partitioned table."""
-    above = ddl.catalog.relation_by_id(index.parent) if index.parent else None
-    if above is not None:
-        owner = f"index {above.name}"
-    elif index.constraint:
-        owner = f"constraint {index.name} on {describe(ddl, table)}"
-    else:
-        return
-    message = f"cannot drop index {index.name} because {owner} requires it"
-    raise QueryError(message, "2BP01", hint=f"You can drop {owner} instead.")
-
-
-async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
-    """Drop the foreign keys for which this is the only suitable unique index. Raises: 2BP01 under RESTRICT."""
-    if not index.unique or index.predicate is not None or index.state != "public":
-        return
-    columns = tuple(part.column_id for part in index.columns)
-    twins = [
-        other
-        for other in table.indexes
-        if other.id != index.id
-        and other.unique
-        and other.state == "public"
-        and other.predicate is None
-        and sorted(part.column_id for part in other.columns) == sorted(columns)
-    ]
-    if twins:
-        return
-    plan = DropPlan()
-    Dependents(ddl, plan).of_unique(table, columns, f"index {index.name}")
-    settle(ddl, plan, what, cascade=cascade)
-    for owner, key in plan.foreign_keys.values():
-        current = await ddl.lock_exclusively(owner)
-        kept = tuple(k for k in current.foreign_keys if k.oid != key.oid)
-        changed = await ddl.revise(current, foreign_keys=kept)
-        await forget_reference(ddl, table.id, changed)
 
 
 async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.named_objects import altered_object, creation_place, dropped_object
+from shardforge.sql.ddl.named_objects import altered_object, creation_place, optional_object
 from shardforge.sql.ddl.names import checked_name, find_existing, schema_of, strings
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.stored.chosen_names import object_names
@@ -153,7 +153,7 @@ async def set_target(ddl: Ddl, node: Node) -> str:
     if target > _TARGET_MAX:
         ddl.ctx.notice("WARNING", "22023", f"lowering statistics target to {_TARGET_MAX}")
         target = _TARGET_MAX
-    if not node.get("missing_ok") or dropped_object(ddl, names, ExtendedStatistics, missing_ok=True) is not None:
+    if not node.get("missing_ok") or optional_object(ddl, names, ExtendedStatistics, missing_ok=True) is not None:
         found = await altered_object(ddl, names, ExtendedStatistics)
         await ddl.revise(found, target=target)
     return "ALTER STATISTICS"
@@ -174,17 +174,6 @@ async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
         texts = tuple(expressions.counted(ddl, new, expressions.retyped(ddl, old, new, text))[0] for text in renamed)
         if texts != found.expressions:
             await ddl.revise(found, expressions=texts)
-
-
-async def drop_statistics_with(ddl: Ddl, table: Table, column: Column) -> None:
-    """Drop the statistics objects that use a column."""
-    for found in statistics_of(ddl.catalog, (table.id,)):
-        used = {*found.columns}
-        for text in found.expressions:
-            used |= columns_of(expressions.bind(ddl, table, text))
-        if column.id in used:
-            with ddl.permitted():
-                await ddl.remove(found)
 
 
 async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bool) -> None:

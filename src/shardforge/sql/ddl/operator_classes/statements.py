@@ -15,8 +15,6 @@ from shardforge.sql.catalog.named_objects import FamilyMember, OfMethod, Operato
 from shardforge.sql.catalog.object_names import for_method, require_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import strings
 from shardforge.sql.ddl.operator_classes.hash_keys import hash_slot
@@ -28,6 +26,9 @@ from shardforge.sql.ddl.operator_classes.members import (
     read_members,
     written_types,
 )
+from shardforge.sql.objects.addresses import address_of
+from shardforge.sql.objects.graph import tables_referring
+from shardforge.sql.objects.identities import describe
 from shardforge.sql.types.registry import format_type
 
 
@@ -62,7 +63,7 @@ async def create_class(ddl: Ddl, node: Node) -> str:
         raise QueryError(f"storage type cannot be different from data type{for_method(method)}", "42P17")
     made = OperatorClass(await ddl.new_oid(), name, schema.id, method, family.id, type_oid, ddl.owner)
     _ensure_new(ddl, made)
-    await ddl.put(_with_members(family, members, [made, *ReverseIndex(ddl.catalog).classes(family.id)]), made)
+    await ddl.put(_with_members(family, members, [made, *_classes(ddl, family)]), made)
     return "CREATE OPERATOR CLASS"
 
 
@@ -77,7 +78,7 @@ async def alter_family(ddl: Ddl, node: Node) -> str:
         await ddl.revise(family)
     else:
         members = await read_members(ddl, method, items)
-        await ddl.put(_with_members(family, members, ReverseIndex(ddl.catalog).classes(family.id)))
+        await ddl.put(_with_members(family, members, _classes(ddl, family)))
     return "ALTER OPERATOR FAMILY"
 
 
@@ -95,6 +96,10 @@ def _method(ddl: Ddl, node: Node, action: str) -> str:
 def _ensure_new(ddl: Ddl, made: OfMethod) -> None:
     if ddl.catalog.objects.named(type(made), made.schema_id, made.name, made.method) is not None:
         raise QueryError(f'{KIND_OF[type(made)]} "{made.name}"{for_method(made.method)} already exists', "42710")
+
+
+def _classes(ddl: Ddl, family: OperatorFamily) -> list[OperatorClass]:
+    return [one for one in ddl.catalog.objects.of_kind(OperatorClass) if one.family == family.id]
 
 
 def _shown(kind: str, number: int, left: int, right: int) -> str:
@@ -123,10 +128,9 @@ def _without_member(ddl: Ddl, family: OperatorFamily, item: Node) -> OperatorFam
     member = next((one for one in family.members if one.slot == slot), None)
     if member is None:
         raise QueryError(f'{_shown(*slot)} does not exist in operator family "{family.name}"', "42704")
-    mentions = ReverseIndex(ddl.catalog)
-    hashing = [one.id for one in mentions.classes(family.id) if hash_slot(one) == slot]
-    user = ddl.catalog.objects.get(member.of_class) or next(iter(mentions.relations(*hashing)), None)
+    hashing = [one.id for one in _classes(ddl, family) if hash_slot(one) == slot]
+    user = ddl.catalog.objects.get(member.of_class) or next(iter(tables_referring(ddl.catalog, hashing)), None)
     if user is not None:
-        what = f"{_shown(*slot)} of {describe(ddl, family)}"
-        raise QueryError(f"cannot drop {what} because {describe(ddl, user)} requires it", "2BP01")
+        whole, needing = (describe(ddl.catalog, ddl.search_path, address_of(one)) for one in (family, user))
+        raise QueryError(f"cannot drop {_shown(*slot)} of {whole} because {needing} requires it", "2BP01")
     return replace(family, members=tuple(one for one in family.members if one is not member))

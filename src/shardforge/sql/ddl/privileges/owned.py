@@ -6,73 +6,32 @@ Source: PostgreSQL 15, src/backend/catalog/{pg_shdepend,aclchk}.c (ExecAlterDefa
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterator
-from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Policy, Role, Sequence, Table, UserType, View
+from shardforge.sql.catalog.descriptors import Policy, Role, Table, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
-from shardforge.sql.catalog.kinds import word_of
-from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.kinds import DATABASE, DEFAULT_ACL, StoredRelation
 from shardforge.sql.catalog.privileges import Securable, defaults
-from shardforge.sql.catalog.routines import Known, functions_of, with_functions
+from shardforge.sql.catalog.routines import functions_of, with_functions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.descriptions import describe_operator
-from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.statements import carry_out
+from shardforge.sql.ddl.drop.removal import drop_objects
 from shardforge.sql.ddl.names import sql_words
+from shardforge.sql.ddl.objects.lookup import change_fields, relocated
 from shardforge.sql.ddl.privileges.acl import changed, without_role
 from shardforge.sql.ddl.privileges.grants import KINDS, all_privileges, change_of, rights_named
 from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
-from shardforge.sql.ddl.routines.operators import leave_operators
+from shardforge.sql.objects.addresses import Address, creation_order
+from shardforge.sql.objects.graph import Edge, role_dependencies, role_referrers
+from shardforge.sql.objects.identities import describe
 from shardforge.sql.parse.options import options_by_name
+from shardforge.sql.stored.references import GRANTEE, OWNER, POLICY_ROLE
 
-_PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
-
-
-def objects_of(catalog: CatalogSnapshot, roles: Collection[int]) -> Iterator[Securable | Extension | NamedObject]:
-    """Yield every object in a database that may reference one of the roles, including the database itself."""
-    yield from catalog.referring(roles, _roles_in)
-    yield from catalog.routines_referring(roles, _roles_in_routine)
-    yield from catalog.types_referring(roles, _roles_in_type)
-    yield from (schema for schema in catalog.schemas() if schema.database_id)
-    yield from catalog.extensions
-    yield from catalog.objects
-    yield catalog.database
-
-
-def _roles_in(found: Securable) -> set[int]:
-    """The roles that an object references: its owner, those in its ACLs, and those in its policies."""
-    lists = [found.acl or (), *(found.column_acls.values() if isinstance(found, (Table, View)) else ())]
-    roles = {role for grant in chain.from_iterable(lists) for role in (grant.grantee, grant.grantor)}
-    return roles.union(
-        [found.owner], *(policy.roles for policy in (found.policies if isinstance(found, Table) else ()))
-    )
-
-
-def _roles_in_routine(known: Known) -> set[int]:
-    return _roles_in(known.routine)
-
-
-def _roles_in_type(found: UserType) -> set[int]:
-    """Same as `_roles_in`. The catalog caches one reverse index per function, and types need a separate index."""
-    return _roles_in(found)
-
-
-def _has_rights(found: Securable | Extension | NamedObject, role: int) -> bool:
-    if isinstance(found, NamedObject):
-        return False
-    if isinstance(found, Extension):
-        return any(_has_rights(function, role) for function in functions_of(found))
-    lists = [found.acl or ()]
-    if isinstance(found, (Table, View)):
-        lists += found.column_acls.values()
-    return any(role in (grant.grantee, grant.grantor) for grant in chain.from_iterable(lists))
+_RELATIONSHIPS: Final = {OWNER: "owner of", GRANTEE: "privileges for", POLICY_ROLE: "target of"}
 
 
 async def dependents(ddl: Ddl, role: Role) -> list[str]:
@@ -81,7 +40,8 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
     for database in ddl.store.databases():
         here = database.id == ddl.database_id
         catalog = ddl.catalog if here else ddl.store.current(database.name)
-        said = list(_dependents_in(catalog, role))
+        edges = [edge for edge in _edges_to(catalog, (role.id,)) if here or edge.dependent.catalog != DATABASE]
+        said = [f"{_RELATIONSHIPS[edge.type]} {describe(catalog, ddl.search_path, edge.dependent)}" for edge in edges]
         for large in await large_objects_of(ddl, catalog, (role.id,)):
             word = "owner of" if large.owner == role.id else "privileges for"
             said.append(f"{word} large object {large.oid}")
@@ -92,24 +52,20 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
     return found
 
 
-def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
-    for found in objects_of(catalog, (role.id,)):
-        word = "extension" if isinstance(found, Extension) else word_of(found)
-        if found.owner == role.id:
-            yield f"owner of {word} {found.name}"
-        elif _has_rights(found, role.id):
-            yield f"privileges for {word} {found.name}"
-        for policy in found.policies if isinstance(found, Table) else ():
-            if role.id in policy.roles:
-                yield f"target of policy {policy.name} on table {found.name}"
-    for _, operator in catalog.routines.operators():
-        if operator.owner == role.id:
-            yield f"owner of {describe_operator(catalog, operator, ('public',))}"
-    for entry in catalog.database.default_acls:
-        if role.id == entry.role or any(role.id in (g.grantee, g.grantor) for g in entry.acl):
-            owner = catalog.role_by_id(entry.role)
-            name = entry.role if owner is None else owner.name
-            yield f"default privileges on new {_PLURALS[entry.kind]}s belonging to role {name}"
+def _edges_to(catalog: CatalogSnapshot, roles: Collection[int]) -> list[Edge]:
+    """The dependencies on the roles in one database, in the order in which the objects were created."""
+    edges = role_dependencies(catalog, role_referrers(catalog, roles))
+    return sorted(
+        (edge for edge in edges if edge.referenced.oid in roles),
+        key=lambda edge: (creation_order(edge.dependent)[:2], edge.dependent.column),
+    )
+
+
+def _owned(catalog: CatalogSnapshot, roles: Collection[int], *, without: int) -> list[Address]:
+    """The objects that the roles own, except those of one class."""
+    return [
+        one.dependent for one in _edges_to(catalog, roles) if one.type == OWNER and one.dependent.catalog != without
+    ]
 
 
 def _members(ddl: Ddl, node: Node, verb: str) -> list[Role]:
@@ -130,13 +86,11 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
     roles, new = {role.id for role in _members(ddl, node, "reassign")}, ddl.role(node["newrole"])
     if ddl.ctx.access is not None and new.id not in ddl.ctx.access.roles:
         raise QueryError("permission denied to reassign objects", "42501")
-    for found in list(objects_of(ddl.catalog, roles)):
-        if found.owner not in roles:
-            continue
-        if isinstance(found, (Table, View, Sequence)):
-            found = await ddl.lock_exclusively(found)
-        await ddl.put(replace(found, owner=new.id))
-    await leave_operators(ddl, roles, new.id)
+    for address in _owned(ddl.catalog, roles, without=DEFAULT_ACL):
+        found = relocated(ddl, address)
+        if isinstance(found.holder, StoredRelation):
+            await ddl.lock_exclusively(found.holder)
+        await change_fields(ddl, relocated(ddl, address), owner=new.id)
     await reassign_large_objects(ddl, roles, new.id)
     return "REASSIGN OWNED"
 
@@ -144,24 +98,15 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
 async def drop_owned(ddl: Ddl, node: Node) -> str:
     """Execute DROP OWNED, which drops the roles' objects in this database and revokes their privileges."""
     roles = {role.id for role in _members(ddl, node, "drop")}
-    plan = DropPlan()
-    for found in list(objects_of(ddl.catalog, roles)):
-        if found.owner in roles:
-            plan.add(found)
-    for known, operator in ddl.catalog.routines.operators():
-        if operator.owner in roles:
-            # DDL that uses an operator locks the operator's function.
-            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)
-            plan.parts[operator.oid, 0] = describe_operator(ddl.catalog, operator, ddl.search_path)
-    await leave_operators(ddl, roles, None)  # first, because they depend on their functions
-    await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
+    owned = _owned(ddl.catalog, roles, without=DATABASE)[::-1]
+    await drop_objects(ddl, owned, cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
-        for left in list(objects_of(ddl.catalog, roles)):
+        for left in role_referrers(ddl.catalog, roles):
             version, made = ddl.catalog.database.postgresql_version, left
             if isinstance(left, Extension):
                 made = with_functions(left, (_stripped(one, roles, version) for one in functions_of(left)))
-            elif not isinstance(left, NamedObject):
+            elif isinstance(left, Securable):
                 made = _stripped(left, roles, version)
             if made is not left:
                 await ddl.put(made)

@@ -14,11 +14,10 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Policy, Table, View
-from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
+from shardforge.sql.ddl.names import checked_name, find_table, split_name
 from shardforge.sql.ddl.views.query import stored_query
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
@@ -74,27 +73,6 @@ async def alter_policy(ddl: Ddl, node: Node) -> str:
     return "ALTER POLICY"
 
 
-async def drop_policy(ddl: Ddl, node: Node) -> str:
-    """DROP POLICY."""
-    for item in node["objects"]:
-        *names, name = strings(item["List"]["items"])
-        schema, relation = split_name(ddl, names)
-        known = ddl.catalog.relation(schema, relation, ddl.search_path)
-        if known is None and node.get("missing_ok"):
-            ddl.notice(f'relation "{shown(schema, relation)}" does not exist, skipping')
-            continue
-        table = ddl.catalog.table(schema, relation, ddl.search_path)
-        if ddl.ctx.access is not None and not ddl.ctx.access.owns(table):
-            raise QueryError(f"must be owner of relation {table.name}", "42501")
-        table = await ddl.lock_exclusively(table)
-        if node.get("missing_ok") and all(policy.name != name for policy in table.policies):
-            ddl.notice(f'policy "{name}" for relation "{table.name}" does not exist, skipping')
-            continue
-        gone = _named(table, name)
-        await ddl.revise(table, policies=tuple(policy for policy in table.policies if policy is not gone))
-    return "DROP POLICY"
-
-
 async def rename_policy(ddl: Ddl, node: Node, name: str) -> None:
     """ALTER POLICY ... RENAME TO."""
     table = await _locked(ddl, node["relation"])
@@ -115,19 +93,6 @@ async def comment_on_policy(ddl: Ddl, names: list[str], text: str | None) -> Non
 async def switch_row_security(ddl: Ddl, table: Table, command: Node) -> Table:
     """ALTER TABLE ... {ENABLE | DISABLE | FORCE | NO FORCE} ROW LEVEL SECURITY."""
     return await ddl.revise(table, **SWITCHES[command["subtype"]])
-
-
-def check_no_policy(table: Table, column_id: int, name: str, tables: list[Table]) -> None:
-    """Raise 0A000 if a policy references a column whose type is being changed."""
-    for other in tables:
-        for policy, place in queries_of(other):
-            query: View = getattr(policy, place)
-            if (table.id, column_id) in query.depends_on_columns:
-                raise QueryError(
-                    "cannot alter type of a column used in a policy definition",
-                    "0A000",
-                    detail=f'policy {policy.name} on table {other.name} depends on column "{name}"',
-                )
 
 
 async def _locked(ddl: Ddl, node: Node) -> Table:

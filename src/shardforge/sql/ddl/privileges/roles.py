@@ -13,7 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import CompositeType, Role, Table, UserType
+from shardforge.sql.catalog.descriptors import CompositeType, Role, Table
 from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
 from shardforge.sql.catalog.roles import OPTIONS_SINCE, PREDEFINED
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -203,8 +203,7 @@ def _refuse_beside_stored_acls(ddl: Ddl) -> None:
     """
     for database in ddl.store.databases():
         catalog = ddl.catalog if database.id == ddl.database_id else ddl.store.current(database.name)
-        wanted = (oids.ACLITEM,)
-        for holder in (*catalog.referring(wanted, _stored_types), *catalog.types_referring(wanted, _field_types)):
+        for holder in catalog.descriptors_referring((oids.ACLITEM,), _stored_types):
             raise unsupported(
                 f'renaming a role while "{holder.name}" in database "{database.name}" stores aclitem values',
                 hint="Change that column's type to text or text[] first.",
@@ -214,11 +213,6 @@ def _refuse_beside_stored_acls(ddl: Ddl) -> None:
 def _stored_types(found: object) -> set[int]:
     columns = found.columns if isinstance(found, Table | CompositeType) else ()
     return {innermost(column.type_oid) for column in columns if not column.dropped} & {oids.ACLITEM}
-
-
-def _field_types(found: UserType) -> set[int]:
-    """Same as `_stored_types`. The catalog caches one reverse index per function, and types need a separate index."""
-    return _stored_types(found)
 
 
 async def comment_on_role(ddl: Ddl, name: str, text: str | None) -> None:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Column, Table
-from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable, Subscription
 from shardforge.sql.catalog.replication.publishing import publications
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 
@@ -25,17 +23,6 @@ def naming(ddl: Ddl, table: Table) -> Iterator[tuple[Publication, PublishedTable
 def naming_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
     """The publications that use a column in a column list or a row filter."""
     return [found for found, entry in naming(ddl, table) if column.id in entry.columns + entry.condition_columns]
-
-
-async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int]) -> None:
-    """Remove the tables and schemas in `gone` from the given publications."""
-    for found in among:
-        if any(entry.table in gone for entry in found.tables) or any(entry.schema in gone for entry in found.schemas):
-            locked = await ddl.lock_type(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-            tables = tuple(entry for entry in locked.tables if entry.table not in gone)
-            schemas = tuple(entry for entry in locked.schemas if entry.schema not in gone)
-            with ddl.permitted():
-                await ddl.revise(locked, tables=tables, schemas=schemas)
 
 
 async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
@@ -56,7 +43,7 @@ def check_not_filtered(ddl: Ddl, table: Table, column: Column) -> None:
             raise QueryError("cannot alter type of a column used by a publication WHERE clause", "0A000", detail=detail)
 
 
-def check_no_slots(objects: Iterable[NamedObject]) -> None:
+def check_no_slots(objects: Iterable[object]) -> None:
     """Raise 55006 if dropping a subscription would orphan its slot, which would fill the source's disk."""
     for found in objects:
         if isinstance(found, Subscription) and found.slot is not None:

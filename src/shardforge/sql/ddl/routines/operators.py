@@ -8,7 +8,6 @@ Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,12 +21,12 @@ from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known, inputs
 from shardforge.sql.catalog.snapshot import PG_CATALOG, PG_TOAST, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.names import shown, split_name, sql_words, strings
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.collations import create_collation
+from shardforge.sql.ddl.usertypes.common import shown_type
 from shardforge.sql.ddl.usertypes.text_search import create_configuration, create_dictionary, option_names
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types import oids
@@ -127,27 +126,8 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
     raise QueryError(f"function {shown(schema_name, name)}({arguments}) does not exist", "42883")
 
 
-def dropped_operators(ddl: Ddl, node: Node) -> Iterator[tuple[Routine, Operator]]:
-    """Resolve the operators of DROP OPERATOR [IF EXISTS], each with its function. Raises: 42883, 42501."""
-    for item in node["objects"]:
-        found = _find(ddl, item["ObjectWithArgs"], missing_ok=bool(node.get("missing_ok")))
-        if found is not None:
-            schema = ddl.catalog.schema_by_id(found[1].schema_id)
-            if ddl.ctx.access is None or schema is None or not ddl.ctx.access.owns(schema):
-                _require_owner(ddl, found[1])
-            check_droppable(ddl, [found[1]])
-            yield found[0].routine, found[1]
-
-
-async def remove_operator(ddl: Ddl, operator: Operator) -> None:
-    """Remove an operator from its function's descriptor."""
-    for known, own in _named(ddl, operator.name):
-        if own.oid == operator.oid:
-            await _put(ddl, known.routine, [one for one in known.routine.operators if one is not own])
-
-
-def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, Operator] | None:
-    """Resolve an ObjectWithArgs node to an operator and its function. Raises: 42883."""
+def find_operator(ddl: Ddl, target: Node) -> Operator:
+    """Resolve an ObjectWithArgs node to a user-defined operator. Raises: 42883."""
     schema_name, name = split_name(ddl, strings(target["objname"]))
     written = [type_name(ddl, a["TypeName"]) if "TypeName" in a else None for a in target["objargs"]]
     types = [0 if one is None else one.oid for one in written]
@@ -165,20 +145,16 @@ def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, O
                 domain in (0, parameter.domain)
                 for domain, parameter in zip(domains, inputs(known.routine), strict=True)
             ):
-                return known, operator
-    if not missing_ok:
-        sides = " ".join(filter(None, (format_type(left, None) if left else "", name, format_type(right, None))))
-        raise QueryError(f"operator does not exist: {sides}", "42883")
-    ddl.notice(f"operator {shown(schema_name, name)} does not exist, skipping")
-    return None
+                return operator
+    sides = (shown_type(ddl, left) if left else "", shown(schema_name, name), shown_type(ddl, right))
+    raise QueryError(f"operator does not exist: {' '.join(filter(None, sides))}", "42883")
 
 
 def altered_operator(ddl: Ddl, target: Node) -> tuple[Known, Operator]:
     """Resolve an operator and its function, and check that the user owns the operator. Raises: 42883, 42501."""
-    found = _find(ddl, target)
-    assert found is not None, "a missing operator raises an error"
-    _require_owner(ddl, found[1])
-    return found
+    operator = find_operator(ddl, target)
+    _require_owner(ddl, operator)
+    return next(pair for pair in _named(ddl, operator.name) if pair[1] is operator)
 
 
 async def alter_operator(ddl: Ddl, node: Node) -> str:
@@ -240,21 +216,6 @@ async def comment_on_operator(ddl: Ddl, target: Node, text: str | None) -> None:
 def _require_owner(ddl: Ddl, operator: Operator) -> None:
     if ddl.ctx.access is not None and operator.owner not in ddl.ctx.access.roles:
         raise QueryError(f"must be owner of operator {operator.name}", "42501")
-
-
-async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
-    """Transfer the operators of these roles to `owner`, or drop them if it is None."""
-    for routine in ddl.catalog.routines.called():
-        if any(operator.owner in roles for operator in routine.operators):
-            left = [o for o in routine.operators if owner is not None or o.owner not in roles]
-            await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in left])
-
-
-async def drop_operators_in(ddl: Ddl, schemas: Collection[int]) -> None:
-    """Drop the operators in these schemas that are stored with functions of other schemas."""
-    for routine in ddl.catalog.routines.called() if schemas else ():
-        if any(operator.schema_id in schemas for operator in routine.operators):
-            await _put(ddl, routine, [one for one in routine.operators if one.schema_id not in schemas])
 
 
 async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:

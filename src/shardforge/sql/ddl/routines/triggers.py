@@ -275,34 +275,6 @@ def _named(table: Table | View, name: str) -> Trigger:
     return found
 
 
-async def drop_trigger(ddl: Ddl, node: Node) -> str:
-    """DROP TRIGGER."""
-    for item in node["objects"]:
-        *names, name = strings(item["List"]["items"])
-        schema, relation = split_name(ddl, names)
-        found = ddl.catalog.relation(schema, relation, ddl.search_path)
-        if found is None or (isinstance(found, (Table, View)) and all(t.name != name for t in found.triggers)):
-            what = f'relation "{".".join(names)}"' if found is None else f'trigger "{name}" for relation "{relation}"'
-            if not node.get("missing_ok"):
-                text = what if found is None else f'trigger "{name}" for table "{relation}"'
-                raise QueryError(f"{text} does not exist", "42P01" if found is None else "42704")
-            ddl.notice(f"{what} does not exist, skipping")
-            continue
-        if not isinstance(found, (Table, View)):
-            raise QueryError(f'trigger "{name}" for table "{relation}" does not exist', "42704")
-        table = await ddl.lock_exclusively(found)
-        gone = _named(table, name)
-        above = _source(ddl, table, gone)
-        if above is not None:
-            needs = f"trigger {name} on table {above.name}"
-            message = f"cannot drop trigger {name} on table {table.name} because {needs} requires it"
-            raise QueryError(message, "2BP01", hint=f"You can drop {needs} instead.")
-        await _put(ddl, table, [t for t in table.triggers if t is not gone])
-        if isinstance(table, Table):
-            await pass_on(ddl, table)
-    return "DROP TRIGGER"
-
-
 async def rename_trigger(ddl: Ddl, node: Node, name: str) -> None:
     """Rename a trigger and its clones in the table's partitions."""
     table = await ddl.lock_exclusively(_relation(ddl, node["relation"]))

@@ -33,9 +33,6 @@ from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.backfill.row_conversion import CopiedColumn
 from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import names_column
-from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.expressions import retyped
 from shardforge.sql.ddl.indexes.create_index import (
     for_class,
@@ -47,15 +44,16 @@ from shardforge.sql.ddl.indexes.create_index import (
 from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
 from shardforge.sql.ddl.names import tree_parts
-from shardforge.sql.ddl.privileges.policies import check_no_policy
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import column_collation
+from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_text_order
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
+from shardforge.sql.objects.addresses import column_address
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
@@ -164,25 +162,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
 def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
     """Raises: 0A000 if a definition depends on the column."""
     check_not_filtered(ddl, table, column)
-    mentions = ReverseIndex(ddl.catalog)
-    check_no_policy(table, column.id, column.name, [other for other, _, _ in mentions.policies(table.id)])
-    for relation, view in mentions.queries(table.id):
-        if (table.id, column.id) in view.depends_on_columns:
-            raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
-    for holder, rule in mentions.rules(table.id):
-        if (table.id, column.id) in rule.depends_on_columns:
-            raise _used("by a view or rule", f"rule {rule.name} on {describe(ddl, holder)}", column)
-    for trigger in table.triggers:
-        if names_column(trigger, column):
-            raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
-    for routine in mentions.bodies(table.id):
-        if routine.uses is not None and (table.id, column.id) in routine.uses.columns:
-            raise _used("by a function or procedure", describe(ddl, routine), column)
-
-
-def _used(where: str, user: str, column: Column) -> QueryError:
-    detail = f'{user} depends on column "{column.name}"'
-    return QueryError(f"cannot alter type of a column used {where}", "0A000", detail=detail)
+    check_unused_column(ddl, column_address(table, column), column.name)
 
 
 def _check_not_generated_from(ddl: Ddl, table: Table, column: Column) -> None:

@@ -24,6 +24,7 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tables import column_default, identity_of
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.catalog.inheritance import Descent
+from shardforge.sql.catalog.kinds import EXTENSION
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
@@ -35,10 +36,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
 )
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.statements import carry_out, drop_users, remove
-from shardforge.sql.ddl.replication.dependents import naming_column
+from shardforge.sql.ddl.drop.removal import drop_objects
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
@@ -48,6 +46,8 @@ from shardforge.sql.ddl.tables.inheritance import column_descent
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow, with_own_rows
+from shardforge.sql.objects.addresses import address_of, column_address
+from shardforge.sql.objects.identities import describe
 from shardforge.sql.stored.expressions import is_volatile, next_value_of
 from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
@@ -154,23 +154,19 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         message = f'column "{name}" of relation "{table.name}" does not exist'
         ddl.skip_missing(message, "42703", missing_ok=bool(command.get("missing_ok")))
         return table
-    check_not_in_key(ddl, table, column, "drop")
-    what = f"column {name} of {describe(ddl, table)}"
-    plan = DropPlan(columns={(table.id, column.id): (table, column)})
-    for other in expressions.generated_from(ddl, table, column):
-        plan.columns[table.id, other.id] = (table, other)
-        plan.reports.append((f"column {other.name} of {describe(ddl, table)}", what))
-    for publication in naming_column(ddl, table, column):
-        plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
-    along = [] if command.get("only") else list(_dropped_along(ddl, table, name))
-    if (table.id, column.id) in ddl.catalog.parts.owned_sequences:
-        # The descendants' columns are dropped next, so their defaults must not block dropping the owned sequence.
-        plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
-    what = "desired object(s)" if along else what
-    await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
-    # Fail if the drop cascaded to an extension. The error rolls back the drop, which included the extension's tables.
-    for extension in plan.extensions.values():
-        raise QueryError(f"cannot drop {what} because extension {extension.name} requires it", "2BP01")
+    catalog, along = ddl.catalog, [] if command.get("only") else list(_dropped_along(ddl, table, name))
+    for relation, own in ((table, column), *along):
+        check_not_in_key(ddl, relation, own, "drop")
+    # The descendants' columns are removed by their own commands, but their dependents are reported with this one's.
+    address, later = column_address(table, column), [column_address(heir, own) for heir, own in along]
+    dropped = await drop_objects(
+        ddl, [*later, address], cascade=command.get("behavior") == "DROP_CASCADE", kept=set(later)
+    )
+    if any(one.catalog == EXTENSION for one in dropped):  # the error rolls back the drop of the extension's tables
+        extension = describe(catalog, ddl.search_path, next(one for one in dropped if one.catalog == EXTENSION))
+        raise QueryError(
+            f"cannot drop {describe(catalog, ddl.search_path, address)} because {extension} requires it", "2BP01"
+        )
     return ddl.existing_table(table.id)
 
 
@@ -272,7 +268,6 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
         return table
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     table = await ddl.revise(build.replace_column(table, replace(column, identity="")))
-    what = describe(ddl, sequence)
-    await drop_users(ddl, DropPlan(parts={(sequence.id, 0): what}), what, cascade=False)
-    await remove(ddl, DropPlan(relations={sequence.id: sequence}))
+    await ddl.revise(sequence, identity=False)  # otherwise only its column could drop it
+    await drop_objects(ddl, [address_of(sequence)], cascade=False)
     return ddl.existing_table(table.id)

@@ -8,15 +8,20 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (CheckTableNotInUse).
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.constraints.deferrable_keys import Timing
 from shardforge.sql.execute.constraints.work_queue import Pending
 from shardforge.sql.execute.context import ExecContext, Run
 from shardforge.sql.execute.dml.partitions import tables_of
+from shardforge.sql.objects.addresses import Address
+from shardforge.sql.objects.graph import Graph
+from shardforge.sql.objects.identities import describe
 from shardforge.sql.plan import nodes
 
 
@@ -55,3 +60,21 @@ def _tables_used(plan: nodes.Node) -> Iterator[int]:
 
 def _refusal(statement: str, table: Table, reason: str) -> QueryError:
     return QueryError(f'cannot {statement} "{table.name}" because {reason}', "55006")
+
+
+_COLUMN_USERS: Final = {
+    kinds.POLICY: "in a policy definition",
+    kinds.REWRITE: "by a view or rule",
+    kinds.TRIGGER: "in a trigger definition",
+    kinds.PROC: "by a function or procedure",
+}
+
+
+def check_unused_column(ddl: Ddl, address: Address, name: str) -> None:
+    """Raise 0A000 if a column whose type is being changed is used by a definition that cannot be bound again."""
+    users = [edge.dependent for edge in Graph(ddl.catalog).dependents(address)]
+    for listing, where in _COLUMN_USERS.items():
+        for user in users:
+            if user.catalog == listing:
+                detail = f'{describe(ddl.catalog, ddl.search_path, user)} depends on column "{name}"'
+                raise QueryError(f"cannot alter type of a column used {where}", "0A000", detail=detail)

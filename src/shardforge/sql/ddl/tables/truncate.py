@@ -21,7 +21,6 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.replication.publishing import publications, published
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.descriptions import visible_name
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.sequence_ddl import restarted
@@ -100,7 +99,7 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
                     detail=f'Table "{other.name}" references "{target.name}".',
                     hint=f'Truncate table "{other.name}" at the same time, or use TRUNCATE ... CASCADE.',
                 )
-            ddl.notice(f'truncate cascades to table "{visible_name(ddl, other)}"')
+            ddl.notice(f'truncate cascades to table "{other.name}"')
             found: dict[int, Table] = {oid: await ddl.lock_exclusively(other)}
             if other.partitioning is not None:  # inheritance children do not inherit foreign keys
                 await _partitions(ddl, found, other)

@@ -13,9 +13,9 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import CompositeType, Table, fields_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.types import require_storable, require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
+from shardforge.sql.objects.graph import tables_referring
 
 _OF_THE_TYPE: Final = {
     "AT_AddColumn": "add column to",
@@ -45,11 +45,7 @@ def check_commands(table: Table, commands: Iterable[Node]) -> None:
 
 def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Table]:
     """The typed tables that must change along with a type. Raises: 2BP01 if there are any, unless CASCADE is given."""
-    tables = [
-        one
-        for one in ReverseIndex(ddl.catalog).relations(found.id)
-        if isinstance(one, Table) and one.of_type == found.id
-    ]
+    tables = [one for one in tables_referring(ddl.catalog, (found.id,)) if one.of_type == found.id]
     if tables and not cascade:
         raise QueryError(
             f'cannot alter type "{found.name}" because it is the type of a typed table',

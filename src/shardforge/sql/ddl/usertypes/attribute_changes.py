@@ -20,23 +20,24 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import Column, CompositeType, Routine, RowType, Table, View, fields_of
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Domain, Routine, RowType, Table, View, fields_of
 from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.form import has_bindings, unpacked
 from shardforge.sql.catalog.expressions.uses import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, Row, evaluator
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.indexes.statistics import statistics_of
 from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.types import require_storable
 from shardforge.sql.ddl.usertypes.common import composites_over
 from shardforge.sql.execute.dml.rowwriter import stored_positions
+from shardforge.sql.objects.graph import referrers, tables_referring
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 
@@ -97,7 +98,7 @@ def refuse_stored(ddl: Ddl, found: RowType) -> None:
     """Raise 0A000 if any table stores values of the type."""
     using = _using(ddl, found)
     what = "it" if isinstance(found, CompositeType) else "its row type"
-    for table in ReverseIndex(ddl.catalog).tables(using):
+    for table in tables_referring(ddl.catalog, using):
         used = [f"{table.name}.{column.name}" for column in _columns(table, using)]
         used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, using)]
         if used:
@@ -124,8 +125,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     """
     using = _using(ddl, found)
     types = types_of if isinstance(found, CompositeType) else row_types_of
-    mentions = ReverseIndex(ddl.catalog)
-    named = mentions.relations(*using) if isinstance(found, CompositeType) else mentions.users(using)
+    named = referrers(ddl.catalog, using)
     candidates = [table for table in named if isinstance(table, Table)]
     users = [table for table in candidates if table.id != found.id and types(table) & using]
     attributes = _Attributes(found, columns)
@@ -136,8 +136,8 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     changed = [_with_expressions(ddl, table, table, attributes) for table in tables]
     routines = [
         await _with_defaults(ddl, routine, attributes)
-        for routine in mentions.signatures(*using)
-        if any(map(_may_have_rows, expressions_of(routine)))
+        for routine in referrers(ddl.catalog, using)
+        if isinstance(routine, Routine) and any(map(_may_have_rows, expressions_of(routine)))
     ]
     yield
     with ddl.permitted():  # other roles may own the tables and routines
@@ -217,17 +217,21 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
             (not has_bindings(text) and "ROW(" in text) or not using.isdisjoint(types_named(text))
         )
 
-    mentions, named = ReverseIndex(ddl.catalog), [*using, *(table.id for table in tables)]
-    if isinstance(found, CompositeType):  # queries stored by 0.5.0 do not record the attributes they read
-        yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
-        yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))
-        yield from (f'policy "{policy.name}"' for _, policy, query in mentions.policies(*named) if uses(query))
+    holders = referrers(ddl.catalog, [*using, *(table.id for table in tables)])
+    # Queries stored by 0.5.0 do not record the attributes that they read.
+    for holder in holders if isinstance(found, CompositeType) else ():
+        if isinstance(holder, Table | View):
+            query = holder if isinstance(holder, View) else holder.query
+            yield from [f'view "{holder.name}"'] if query is not None and uses(query) else ()
+            yield from (f'rule "{rule.name}"' for rule in holder.rules if uses(rule))
+        if isinstance(holder, Table):
+            yield from (f'policy "{one.name}"' for one, field in queries_of(holder) if uses(getattr(one, field)))
     for table in tables:
         yield from (f'trigger "{trigger.name}"' for trigger in table.triggers if names(trigger.condition))
     for counted in statistics_of(ddl.catalog, [table.id for table in tables]):
         if any(map(names, counted.expressions)):
             yield f'statistics object "{counted.name}"'
-    for domain in mentions.domains(*using):
+    for domain in (one for one in holders if isinstance(one, Domain)):
         texts = (domain.default, *(check.expression for check in domain.checks))
         if types_of_domain(domain) & using and any(map(names, texts)):
             yield f'domain "{domain.name}"'

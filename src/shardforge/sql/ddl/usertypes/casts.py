@@ -1,4 +1,4 @@
-"""Implements CREATE CAST and DROP CAST.
+"""Implements CREATE CAST, and finds casts by their types.
 
 A cast is stored in the descriptor of the function that it calls. A cast without a function is stored with `textin`.
 
@@ -13,12 +13,10 @@ from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind.typenames import type_below_domain
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Routine, UserType
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Routine
 from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
-from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.names import split_name, strings
 from shardforge.sql.ddl.routines.functions import candidates, find_routine
 from shardforge.sql.ddl.routines.operators import carrier
@@ -44,7 +42,7 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
     """CREATE CAST. Raises: 42704, 42710, 42P17, 42501, 42883, 0A000."""
     source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
     shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
-    _check_owner(ddl, source, target)
+    check_cast_owner(ddl, source, target)
     require_usage(ddl, source)
     require_usage(ddl, target)
     if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
@@ -81,7 +79,7 @@ def _is_cast_by_to_json(source: int) -> bool:
     return not (is_built_in or source in DOMAIN_OIDS or is_array(source) or is_row_type(source))
 
 
-def _check_owner(ddl: Ddl, source: int, target: int) -> None:
+def check_cast_owner(ddl: Ddl, source: int, target: int) -> None:
     """Raise 42501 unless the user owns at least one of the two types."""
     access, ends = ddl.ctx.access, (source, target)
     if access is not None and not any((found := ddl.catalog.type_by_id(oid)) and access.owns(found) for oid in ends):
@@ -121,45 +119,12 @@ def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     return routine
 
 
-def altered_cast(ddl: Ddl, node: Node) -> Cast | None:
-    """Look up a user-defined cast and check ownership. Returns None for a built-in cast. Raises: 42704, 42501."""
+def find_cast(ddl: Ddl, node: Node) -> int:
+    """The oid of the user-defined or built-in cast between two types. Raises: 42704."""
     source, target = _types(ddl, *node["List"]["items"])
-    found = ddl.catalog.routines.casts.get((source, target))
-    if found is None and not _is_fixed(source, target):
-        message = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)} does not exist"
-        raise QueryError(message, "42704")
-    _check_owner(ddl, source, target)
-    return None if found is None else found[1]
-
-
-async def drop_cast(ddl: Ddl, node: Node) -> str:
-    """DROP CAST. Raises: 42704, 42501, 2BP01."""
-    (item,) = node["objects"]
-    source, target = _types(ddl, *item["List"]["items"])
-    found = ddl.catalog.routines.casts.get((source, target))
-    if found is None:
-        text = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)}"
-        if _is_fixed(source, target):
-            raise QueryError(f"cannot drop {text} because it is required by the database system", "2BP01")
-        ddl.skip_missing(f"{text} does not exist", "42704", missing_ok=bool(node.get("missing_ok")))
-        return "DROP CAST"
-    _check_owner(ddl, source, target)
-    check_droppable(ddl, [found[1]])
-    await _without(ddl, found[0].routine, {found[1].oid})
-    return "DROP CAST"
-
-
-async def drop_casts_of(ddl: Ddl, types: list[UserType]) -> None:
-    """Remove the casts from and to types that are being dropped."""
-    gone = {found.id for found in types}
-    for known, cast in list(ddl.catalog.routines.casts.values()):
-        if {base_of(cast.source), base_of(cast.target)} & gone:
-            left = ddl.catalog.routines.stored(known.routine.id)
-            if left is not None:
-                await _without(ddl, left, {cast.oid})
-
-
-async def _without(ddl: Ddl, routine: Routine, oids: set[int]) -> None:
-    casts = tuple(cast for cast in routine.casts if cast.oid not in oids)
-    with ddl.permitted():
-        await ddl.revise(routine, casts=casts)
+    if (found := ddl.catalog.routines.casts.get((source, target))) is not None:
+        return found[1].oid
+    if _is_fixed(source, target):
+        return pgdata.casts()[source, target].oid
+    message = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)} does not exist"
+    raise QueryError(message, "42704")

@@ -15,18 +15,21 @@ from shardforge.sql.catalog.descriptors import (
     Domain,
     Enum,
     RangeType,
+    RowType,
     Schema,
     Table,
     UserType,
     View,
+    fields_of,
 )
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
-from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex, field_types
-from shardforge.sql.ddl.names import schema_or_temporary, split_name, strings
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.names import schema_or_temporary, split_name
+from shardforge.sql.objects.graph import referrers
+from shardforge.sql.stored.references import base_oid
 from shardforge.sql.types.registry import type_by_oid, type_named
 
 
@@ -127,54 +130,19 @@ async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
     return locked
 
 
-def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> UserType | None:
-    """Resolve the target of DROP TYPE or DROP DOMAIN. With `missing_ok`, a missing one yields a notice and None.
-
-    Raises: 42704, 42809, 2BP01.
-    """
-    names = strings(node["names"])
-    schema, _ = split_name(ddl, names)
-    if missing_ok and schema is not None and not ddl.catalog.has_schema(schema, ddl.search_path):
-        ddl.notice(f'schema "{schema}" does not exist, skipping')
-        return None
-    oid = type_oid(ddl, names)
-    if not oid:
-        if not missing_ok:
-            raise _missing(names)
-        ddl.notice(f'type "{".".join(names)}" does not exist, skipping')
-        return None
-    found = ddl.catalog.type_by_id(oid)
-    if domain and not isinstance(found, Domain):
-        raise QueryError(f'"{".".join(names)}" is not a domain', "42809")
-    if node.get("arrayBounds"):
-        oid = type_by_oid(oid).array or oid if found is None else found.id + 1
-    what = shown_type(ddl, oid)
-    if found is None:
-        row = ddl.catalog.row_type(oid)
-        if row is None:
-            raise QueryError(f"cannot drop type {what} because it is required by the database system", "2BP01")
-        owner = f"{type(row).__name__.lower()} {row.name}"
-    else:
-        owner = f"type {shown_type(ddl, found.id)}"
-    if found is None or found.id != oid:
-        raise QueryError(
-            f"cannot drop type {what} because {owner} requires it",
-            "2BP01",
-            hint=f"You can drop {owner} instead.",
-        )
-    return _changeable(found)
-
-
 # ---- changing a type -----------------------------------------------------------------------------
 
 
 def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     """The composite types and row types of tables and views that have a field of one of these types, at any depth."""
     found: set[int] = set()
-    mentions = ReverseIndex(ddl.catalog)
     while types:
-        more = {row.type_oid for row in mentions.composites(*types) if field_types(row) & types}
-        more.update(row.type_oid for row in mentions.users(types) if field_types(row) & types)
+        rows = (one for one in referrers(ddl.catalog, types) if isinstance(one, RowType))
+        more = {
+            row.type_oid
+            for row in rows
+            if any(base_oid(one.type_oid) in types or base_oid(one.domain) in types for one in fields_of(row))
+        }
         types = more - found
         found |= more
     return found

@@ -12,19 +12,21 @@ from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.bindings import BoundRow
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import Dependents
-from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
-from shardforge.sql.ddl.drop.statements import drop_users
+from shardforge.sql.ddl.drop.removal import drop_objects
 from shardforge.sql.ddl.names import checked_name, missing, range_var
 from shardforge.sql.ddl.tables.definition import column_collation
+from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.typed_tables import tables_to_alter
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, type_oid
+from shardforge.sql.objects.addresses import column_address
+from shardforge.sql.objects.graph import referrers
+from shardforge.sql.stored.references import mentions
 from shardforge.sql.types.registry import type_by_oid
 
 
@@ -78,19 +80,12 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
             ddl.notice(f'column "{name}" of relation "{found.name}" does not exist, skipping')
             continue
         old = _column(found, columns, name)
-        what = f"column {name} of composite type {found.name}"
-        plan = DropPlan(parts={(found.id, old.id): what})
+        address = column_address(found, old)
         if kind == "AT_DropColumn":
-            await drop_users(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
+            await drop_objects(ddl, [address], cascade=command.get("behavior") == "DROP_CASCADE", kept=[address])
         else:
             refuse_stored(ddl, found)
-            Dependents(ddl, plan).expand()
-            for user, _ in plan.reports:
-                raise QueryError(
-                    "cannot alter type of a column used by a view or rule",
-                    "0A000",
-                    detail=f'{user} depends on column "{name}"',
-                )
+            check_unused_column(ddl, address, name)
         wanted = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
         new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
         place = columns.index(old)
@@ -110,7 +105,8 @@ def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> i
 
     The type does not record its dropped attributes, but stored definitions may, so their numbers are avoided too.
     """
-    known = (number for row in ReverseIndex(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
+    parts = (one.path[-1][0] for user in referrers(ddl.catalog, (found.id,)) for one in mentions(user))
+    known = (number for row in parts if isinstance(row, BoundRow) and row.oid == found.id for number, _ in row.columns)
     return max((*known, *(column.id for column in (*found.columns, *columns))), default=0) + 1
 
 

@@ -24,11 +24,11 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import verify_condition
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.names import checked_name, position_of, schema_of, strings
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, creation_place
+from shardforge.sql.objects.graph import referrers, tables_referring
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.types.registry import supported, type_by_oid
 
@@ -202,12 +202,16 @@ def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]
 
     `nested` means that the values are array elements or fields of a composite type.
     """
-    mentions, own, more = ReverseIndex(ddl.catalog), set[int](), {domain.id}
+    own, more = set[int](), {domain.id}
     while more:
         own |= more
-        more = {other.id for other in mentions.domains(*more) if other.parent & ~1 in more} - own
+        more = {
+            other.id
+            for other in referrers(ddl.catalog, more)
+            if isinstance(other, Domain) and other.parent & ~1 in more
+        } - own
     above = composites_over(ddl, own)
-    for table in mentions.tables(own | above):
+    for table in tables_referring(ddl.catalog, own | above):
         for column in table.columns:
             if not column.dropped and (column.domain & ~1 in own or column.type_oid & ~1 in above):
                 yield table, column, column.domain not in own

@@ -19,7 +19,6 @@ from shardforge.sql.ddl.names import (
     checked_name,
     find_user_relation,
     split_name,
-    strings,
 )
 from shardforge.sql.ddl.views.rule_texts import with_texts
 
@@ -97,30 +96,6 @@ def _named(relation: Relation, name: str) -> Rule:
     if found is None:
         raise QueryError(f'rule "{name}" for relation "{relation.name}" does not exist', "42704")
     return found
-
-
-async def drop_rule(ddl: Ddl, node: Node) -> str:
-    """DROP RULE."""
-    for item in node["objects"]:
-        *names, name = strings(item["List"]["items"])
-        schema, relation = split_name(ddl, names)
-        found = ddl.catalog.relation(schema, relation, ddl.search_path)
-        what = f'relation "{".".join(names)}"' if found is None else f'rule "{name}" for relation "{relation}"'
-        if isinstance(found, View) and name == _OF_VIEW:
-            message = f"cannot drop rule {name} on view {found.name} because view {found.name} requires it"
-            raise QueryError(message, "2BP01", hint=f"You can drop view {found.name} instead.")
-        rules = found.rules if isinstance(found, Table | View) else ()
-        if all(rule.name != name for rule in rules):
-            message = f"{what} does not exist"
-            ddl.skip_missing(message, "42P01" if found is None else "42704", missing_ok=bool(node.get("missing_ok")))
-            continue
-        assert isinstance(found, Table | View), "it has rules"
-        if ddl.ctx.access is not None and not ddl.ctx.access.owns(found):
-            raise QueryError(f"must be owner of relation {found.name}", "42501")
-        locked = await ddl.lock_exclusively(found)
-        gone = _named(locked, name)
-        await _put(ddl, locked, [rule for rule in locked.rules if rule is not gone])
-    return "DROP RULE"
 
 
 async def _change(ddl: Ddl, relation: Relation, old: Rule, new: Rule) -> None:

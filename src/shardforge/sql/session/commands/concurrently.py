@@ -15,12 +15,14 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.statements import drop_users_of_index, dropped_indexes
+from shardforge.sql.ddl.drop.statements import dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
+from shardforge.sql.objects.addresses import address_of
+from shardforge.sql.objects.cascade import Cascade
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.state import SessionState
 
@@ -106,7 +108,7 @@ async def _drop_index(session: SessionState, node: Node) -> str | None:
 async def _retire_unused(ddl: Ddl, index: IndexRelation) -> bool:
     """Run one step of the drop. Each step checks for dependent objects, since one may be created between steps."""
     gone = await concurrently.retire(ddl, IndexId(index.table.id, index.id))
-    await drop_users_of_index(ddl, index, cascade=False)
+    Cascade(ddl.before, ddl.search_path, [address_of(index)]).report(cascade=False)
     return gone
 
 

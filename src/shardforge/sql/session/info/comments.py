@@ -6,7 +6,8 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.kinds import AUTHID, BY_CATALOG, DATABASE
 from shardforge.sql.catalog.large_objects import tables_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.objects.addresses import Address, comment_of, from_shown, locate
+from shardforge.sql.objects.addresses import Address, from_shown, locate
+from shardforge.sql.objects.edits import comment_of
 from shardforge.sql.virtual.comments import system_descriptions
 
 

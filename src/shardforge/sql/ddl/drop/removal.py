@@ -1,0 +1,202 @@
+"""Drops objects of any kind, together with their dependents.
+
+1. Lock the named objects.
+2. Find their dependents (`objects.cascade`), and fail under RESTRICT if there are any.
+3. Lock the dependents, and the surviving objects that lose a column, constraint or other part.
+4. Remove the objects, and schedule their data for deletion after commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog import codec, kinds
+from shardforge.sql.catalog.descriptors import CompositeType, Database, ForeignKey, Routine, Table
+from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, OutdatedError
+from shardforge.sql.ddl.extensions.guards import locked_members
+from shardforge.sql.ddl.objects.lookup import lock_holder, relocated
+from shardforge.sql.ddl.replication.dependents import check_no_slots
+from shardforge.sql.ddl.tables.alter_constraints import drop_key
+from shardforge.sql.ddl.tables.drop_column import remove_column
+from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.tables.inheritance import with_place
+from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
+from shardforge.sql.objects.addresses import Address, Located, locate
+from shardforge.sql.objects.cascade import Cascade
+from shardforge.sql.objects.edits import next_version, without_part
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
+
+
+async def drop_objects(
+    ddl: Ddl, named: Sequence[Address], *, cascade: bool, kept: Collection[Address] = ()
+) -> list[Address]:
+    """Drop objects and their dependents, and return the addresses of all. Raises: 2BP01.
+
+    The caller has checked ownership. It locks and removes the objects in `kept` itself.
+    """
+    with ddl.permitted():  # dependents are dropped regardless of their owner
+        for found in _located(ddl, named, kept):
+            await _lock(ddl, found)
+            relocated(ddl, found.address)
+        search = await _search(ddl, named)
+        searched = ddl.catalog
+        if (notice := search.report(cascade=cascade)) is not None:
+            ddl.notice(notice[0], detail=notice[1])
+        targets = _located(ddl, search.addresses, kept)
+        locked: set[int] = set()
+        for found in reversed(targets):
+            if found.is_holder or found.holder.id not in locked:
+                locked.add(found.holder.id)
+                await _lock(ddl, found)
+        if ddl.catalog is not searched:  # the locks' previous holders may have added dependents
+            if ddl.may_repeat:
+                raise OutdatedError
+            targets = _located(ddl, search.addresses, kept)
+        await _remove(ddl, targets)
+    return search.addresses
+
+
+def _located(ddl: Ddl, addresses: Iterable[Address], kept: Collection[Address]) -> list[Located]:
+    """The stored definitions of objects. The members of built-in extensions have none."""
+    return [
+        found for address in each(list(addresses)) if address not in kept and (found := locate(ddl.catalog, address))
+    ]
+
+
+async def _search(ddl: Ddl, named: Sequence[Address]) -> Cascade:
+    """Find the dependents. The search is repeated after locking each extension that it reaches, and the members."""
+    locked: set[int] = set()
+    while True:
+        catalog = ddl.catalog
+        search = Cascade(catalog, ddl.search_path, named, ddl.ctx.installing)
+        reached = {one.oid for one in search.addresses if one.catalog == kinds.EXTENSION} - locked
+        for extension in filter(None, map(catalog.extensions.get, sorted(reached))):
+            if extension.id == ddl.ctx.installing:
+                raise QueryError(f'cannot drop extension "{extension.name}" because it is being modified', "55000")
+            await locked_members(ddl, await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE))
+        locked |= reached
+        if ddl.catalog is catalog:
+            return search
+
+
+async def _lock(ddl: Ddl, found: Located) -> None:
+    """Lock the holder of an object that is being dropped."""
+    holder = found.holder
+    if not found.is_holder and isinstance(holder, Publication | Database):
+        await lock_holder(ddl, holder, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        return
+    table = holder if found.is_holder and isinstance(holder, Table) else None
+    if table is not None and table.bound is not None and (parent := ddl.catalog.table_by_id(table.bound.parent)):
+        await ddl.lock_exclusively(parent)  # first, because a transaction that holds it may lock the partition next
+    await lock_holder(ddl, holder, TableLockMode.ACCESS_EXCLUSIVE)
+    for oid in () if table is None or table.inheritance is None else table.inheritance.parents:
+        if (parent := ddl.catalog.table_by_id(oid)) is not None:
+            await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # readers of the children lock them directly
+
+
+async def _remove(ddl: Ddl, targets: list[Located]) -> None:
+    """Remove locked objects, in an order that keeps everything that a table rewrite needs until it is done."""
+    gone = {found.holder.id: found.holder for found in reversed(targets) if found.is_holder}
+    check_no_slots(gone.values())
+    # A row type, an array type or a view's rule is implied by its holder, and needs no removal of its own.
+    parts = [found for found in targets if found.part is not found.holder and found.holder.id not in gone]
+    indexes = {found.part.id: found.holder.id for found in parts if isinstance(found.part, Index)}
+    columns = [found for found in parts if found.address != found.address.whole]
+    attributes = [found for found in columns if isinstance(found.holder, CompositeType)]
+    simple = [found for found in parts if found.address == found.address.whole and not isinstance(found.part, Index)]
+    for found in columns:
+        if isinstance(found.holder, Table) and found.part.id in found.holder.sharding.shard_key:
+            raise unsupported(f'dropping shard_key column "{found.part.name}"')
+    if indexes or attributes:
+        await _apply(ddl, [], simple)
+        simple = []
+    await _remove_indexes(ddl, indexes)
+    for found in attributes:
+        composite: Any = relocated(ddl, found.address).holder
+        rest = tuple(column for column in composite.columns if column.id != found.part.id)
+        async with values_follow(ddl, composite, rest):
+            await ddl.revise(composite, columns=rest)
+    early = [one for one in gone.values() if isinstance(one, StoredRelation | Routine | ExtendedStatistics)]
+    await _apply(ddl, early, simple)
+    for found in columns:
+        if isinstance(found.holder, Table):
+            await remove_column(ddl, ddl.existing_table(found.holder.id), found.part)
+    if late := gone.keys() - {one.id for one in early}:
+        await ddl.remove(*(one for one in gone.values() if one.id in late))
+
+
+async def _remove_indexes(ddl: Ddl, tables: dict[int, int]) -> None:
+    """Remove indexes, given with their tables. Primary keys come last, because the rewrite rebuilds the others."""
+    for is_primary in (False, True):
+        for oid, table_id in tables.items():
+            table = ddl.existing_table(table_id)
+            for index in table.indexes:
+                if index.id == oid and index.primary == is_primary:
+                    await drop_key(ddl, table, index)
+
+
+async def _apply(ddl: Ddl, gone: Sequence[Descriptor], parts: list[Located]) -> None:
+    """Remove descriptors and parts in one change, together with the links that surviving tables have to them."""
+    tables = [one for one in gone if isinstance(one, Table)]
+    keys = [key for table in tables for key in table.foreign_keys]
+    keys += [found.part for found in parts if isinstance(found.part, ForeignKey)]
+    for target in filter(None, map(ddl.catalog.table_by_id, dict.fromkeys(key.target for key in keys))):
+        await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # exclude concurrent DDL
+    changed: dict[int, Any] = {}
+    for found in parts:
+        holder = changed.get(found.holder.id) or ddl.current(ddl.change(found.holder))
+        changed[found.holder.id] = without_part(found._replace(holder=holder))
+    _unlink(ddl, changed, tables, keys)
+    for relation in gone:
+        await _forget_storage(ddl, relation)
+    changes = [
+        *(ddl.change(one, gone=True) for one in gone),
+        *(ddl.change(next_version(one)) for one in changed.values()),
+    ]
+    if changes:
+        await ddl.apply(changes)
+
+
+def _unlink(ddl: Ddl, changed: dict[int, Any], tables: list[Table], keys: list[ForeignKey]) -> None:
+    """Add to `changed` the surviving tables that lose a partition, a child or an incoming foreign key."""
+    dropped = {table.id for table in tables}
+
+    def left(oid: int) -> Table | None:
+        return None if oid in dropped else changed.get(oid) or ddl.catalog.table_by_id(oid)
+
+    for oid in {table.bound.parent for table in tables if table.bound is not None}:
+        if (parent := left(oid)) is not None:
+            changed[oid] = replace(parent, partitions=tuple(one for one in parent.partitions if one not in dropped))
+    for oid in {one for table in tables if table.inheritance is not None for one in table.inheritance.parents}:
+        if (parent := left(oid)) is not None and parent.inheritance is not None:
+            children = tuple(one for one in parent.inheritance.children if one not in dropped)
+            changed[oid] = with_place(parent, replace(parent.inheritance, children=children))
+    for oid in dict.fromkeys(key.target for key in keys):
+        if (target := left(oid)) is not None:
+            others = filter(None, map(left, target.referenced_by))
+            still = tuple(other.id for other in others if any(key.target == oid for key in other.foreign_keys))
+            if still != target.referenced_by:
+                changed[oid] = replace(target, referenced_by=still)
+
+
+async def _forget_storage(ddl: Ddl, found: Descriptor) -> None:
+    """Arrange for a relation's rows and sequence position to be deleted when the transaction commits."""
+    if isinstance(found, Table):
+        found = ddl.existing_table(found.id)  # a change to one of its column types may have rewritten it
+        await refuse_in_use(ddl, found, "DROP TABLE")
+        await ddl.mark_dropped(found)
+    if isinstance(found, Table | SequenceDescriptor):
+        key = codec.sequence_key(found.storage_id)
+        await ddl.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
+        ddl.transaction.delete(key)

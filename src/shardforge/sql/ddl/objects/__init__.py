@@ -1,0 +1,1 @@
+"""Resolves the names in the commands that apply to every kind of object."""

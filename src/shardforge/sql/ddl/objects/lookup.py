@@ -1,0 +1,197 @@
+"""Resolves the name of an object of any kind to its address, checks who owns the object, and locks it.
+
+Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (get_object_address, check_object_ownership).
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog import kinds
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Domain, Routine, Table, UserType, View, fields_of
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import BY_SYNTAX, Descriptor, ObjectKind, Relation, StoredRelation, word_of
+from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.routine_parts import Cast, Operator
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.extensions.installing import find_extension
+from shardforge.sql.ddl.names import (
+    database_named,
+    find_dotted,
+    is_of_kind,
+    refuse_kind,
+    sql_words,
+    strings,
+)
+from shardforge.sql.ddl.privileges import ownership
+from shardforge.sql.ddl.routines.functions import altered_routine
+from shardforge.sql.ddl.routines.operators import find_operator
+from shardforge.sql.ddl.usertypes.casts import check_cast_owner, find_cast
+from shardforge.sql.ddl.usertypes.common import require_type, shown_type, type_oid
+from shardforge.sql.objects.addresses import Address, Located, address_of, column_address, locate
+from shardforge.sql.objects.edits import next_version, with_fields
+from shardforge.sql.stored.holders import rewrite_oid
+from shardforge.sql.stored.not_nulls import not_null_named
+from shardforge.sql.types.registry import type_by_oid
+
+
+def name_parts(target: Node) -> list[str]:
+    """The parts of a dotted name, in any of the forms that the parser uses."""
+    if "TypeName" in target:
+        return strings(target["TypeName"]["names"])
+    if "ObjectWithArgs" in target:
+        return strings(target["ObjectWithArgs"]["objname"])
+    return strings(target["List"]["items"] if "List" in target else [target])
+
+
+def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
+    """Resolve a name as COMMENT writes it. Raises: the kind's error for a missing object; 42809; 0A000."""
+    kind = BY_SYNTAX[syntax]
+    if kind.struct is None:
+        raise unsupported(f"this command for {sql_words(syntax)}")
+    match kind.catalog:
+        case kinds.PROC:
+            return address_of(altered_routine(ddl, target["ObjectWithArgs"], syntax))
+        case kinds.OPERATOR:
+            return address_of(find_operator(ddl, target["ObjectWithArgs"]))
+        case kinds.CAST:
+            return Address(kinds.CAST, find_cast(ddl, target))
+        case kinds.TYPE:
+            return _type(ddl, target, is_domain=kind.struct is Domain)
+        case kinds.CONSTRAINT if syntax == "OBJECT_DOMCONSTRAINT":
+            domain, name = target["List"]["items"]
+            return _domain_constraint(ddl, domain, *strings([name]))
+    names = name_parts(target)
+    match kind.catalog:
+        case kinds.CLASS if syntax != "OBJECT_COLUMN":
+            relation = find_dotted(ddl, names)
+            if not is_of_kind(relation, syntax):
+                raise refuse_kind(relation, kind.word)
+            return address_of(relation)
+        case kinds.NAMESPACE:
+            return address_of(ddl.catalog.schema_for_lookup(names[0], ddl.search_path))
+        case kinds.DATABASE:
+            return address_of(database_named(ddl, names[0]))
+        case kinds.AUTHID:
+            return address_of(ddl.role({"rolename": names[0]}))
+        case kinds.EXTENSION:
+            return address_of(find_extension(ddl, names[0]))
+    if kind.field:
+        if len(names) < 2:
+            raise QueryError("column name must be qualified", "42601")
+        return find_part(ddl, kind, find_dotted(ddl, names[:-1]), names[-1])
+    struct: Any = kind.struct
+    return address_of(object_named(ddl.catalog, struct, names, ddl.search_path))
+
+
+def _type(ddl: Ddl, target: Node, *, is_domain: bool) -> Address:
+    names = name_parts(target)
+    require_type(ddl, names)
+    oid = type_oid(ddl, names)
+    if target.get("TypeName", {}).get("arrayBounds"):
+        oid = oid | 1 if oid >= FIRST_USER_OID else type_by_oid(oid).array or oid
+    if is_domain and ddl.catalog.domain_by_id(oid) is None:
+        raise QueryError(f'"{".".join(names)}" is not a domain', "42809")
+    return Address(kinds.TYPE, oid)
+
+
+def _domain_constraint(ddl: Ddl, target: Node, name: str) -> Address:
+    oid = _type(ddl, target, is_domain=False).oid
+    domain = ddl.catalog.domain_by_id(oid)
+    for check in () if domain is None else domain.checks:
+        if check.name == name:
+            return address_of(check)
+    raise QueryError(f'constraint "{name}" for domain {shown_type(ddl, oid)} does not exist', "42704")
+
+
+def find_part(ddl: Ddl, kind: ObjectKind, relation: Relation, name: str) -> Address:
+    """Find a column, constraint, trigger, policy or rule by name. Raises: 42703, 42704, 42809."""
+    if kind.catalog == kinds.CLASS:
+        if not isinstance(relation, Table | View):
+            raise QueryError(f'"{relation.name}" is not a table, view, composite type or foreign table', "42809")
+        for column in fields_of(relation):
+            if column.name == name:
+                return column_address(relation, column)
+        raise QueryError(f'column "{name}" of relation "{relation.name}" does not exist', "42703")
+    parts = {part.name: address_of(part) for part in getattr(relation, kind.field, ())}
+    if kind.catalog == kinds.REWRITE and (isinstance(relation, View) or getattr(relation, "query", None)):
+        parts["_RETURN"] = Address(kinds.REWRITE, rewrite_oid(relation.id))
+    elif kind.catalog == kinds.CONSTRAINT and isinstance(relation, Table):
+        parts |= {check.name: address_of(check) for check in relation.checks}
+        parts |= {one.name: Address(kinds.CONSTRAINT, one.constraint_oid) for one in relation.indexes if one.constraint}
+        if (not_null := not_null_named(ddl.catalog, relation, name)) is not None:
+            parts.setdefault(name, Address(kinds.CONSTRAINT, relation.id, not_null.column.id))
+    if name not in parts:
+        word = "relation" if kind.catalog == kinds.REWRITE else "table"
+        raise QueryError(f'{kind.word} "{name}" for {word} "{relation.name}" does not exist', "42704")
+    return parts[name]
+
+
+def require_owner(
+    ddl: Ddl, found: Located, syntax: str = "", target: Node | None = None, *, dropping: bool = False
+) -> None:
+    """Raise 42501 unless the user owns an object. The owner of a schema may also drop the objects in it.
+
+    If `syntax` and `target` are given, the message names the object as the command does.
+    """
+    access, holder, part = ddl.ctx.access, found.holder, found.part
+    if access is None:
+        return
+    if isinstance(part, Cast):
+        check_cast_owner(ddl, part.source, part.target)
+    elif isinstance(part, Operator | Routine | NamedObject) or (
+        isinstance(part, Index) and syntax != "OBJECT_TABCONSTRAINT"
+    ):
+        owned: Any = holder if isinstance(part, Index) else part
+        schema = ddl.catalog.schema_by_id(owned.schema_id)
+        if owned.owner in access.roles or (
+            dropping and schema is not None and (access.owns(schema) or schema.temporary_session)
+        ):
+            return
+        name = part.name if target is None or isinstance(part, Index) else ".".join(name_parts(target))
+        raise QueryError(f"must be owner of {BY_SYNTAX[syntax].word if syntax else word_of(part)} {name}", "42501")
+    elif part is not holder and isinstance(holder, Table | View):
+        if not access.owns(holder):
+            raise QueryError(f"must be owner of relation {holder.name}", "42501")
+    elif dropping:
+        ownership.check_dropped(access, holder)
+    else:
+        ownership.require_owner(access, holder)
+
+
+async def lock_holder(ddl: Ddl, holder: Descriptor, mode: TableLockMode) -> None:
+    """Lock a descriptor of any kind, and refresh the catalog. Raises: OutdatedError if it was dropped."""
+    if isinstance(holder, StoredRelation):
+        await ddl.lock(holder, mode)
+    elif isinstance(holder, UserType | Extension | NamedObject):
+        await ddl.lock_type(holder, mode)
+    else:
+        await ddl.hold(holder, mode)
+
+
+def relocated(ddl: Ddl, address: Address) -> Located:
+    """Find an object again after a wait for a lock. Raises: OutdatedError if it was dropped."""
+    found = locate(ddl.catalog, address)
+    if found is None:
+        raise OutdatedError
+    return found
+
+
+async def change_fields(ddl: Ddl, found: Located, **fields: Any) -> None:
+    """Store an object with new values in some fields. Raises: 42501."""
+    changed = next_version(with_fields(found, **fields))
+    if not isinstance(found.part, Operator | Cast):
+        await ddl.put(changed)
+        return
+    # The function that stores it may have another owner, so `Ddl.apply` cannot check the privileges.
+    require_owner(ddl, found)
+    if ddl.ctx.access is not None and "owner" in fields:
+        ownership.check_new_owner(ddl.ctx.access, fields["owner"], found.part.schema_id)
+    if ddl.ctx.access is not None and "schema_id" in fields:
+        ownership.check_place(ddl.ctx.access, ddl.catalog, fields["schema_id"])
+    with ddl.permitted():
+        await ddl.put(changed)

@@ -1,0 +1,76 @@
+"""Changes or removes an object inside the descriptor that holds it. PURE."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from shardforge.sql.catalog import kinds
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.kinds import Descriptor, declared_kind
+from shardforge.sql.objects.addresses import Located
+
+
+def next_version(holder: Descriptor) -> Descriptor:
+    """The descriptor with its version raised. Schemas, databases, roles and extensions have no such counter."""
+    found: Any = holder
+    return replace(found, version=found.version + 1) if isinstance(getattr(found, "version", None), int) else holder
+
+
+def with_fields(found: Located, **fields: Any) -> Descriptor:
+    """The holder after some fields of an object have changed."""
+    holder, part = found.holder, found.part
+    if part is holder:
+        return replace(holder, **fields)
+    field = declared_kind(part).field
+    return replace(
+        holder,
+        **{field: tuple(replace(one, **fields) if _is_same(one, part) else one for one in getattr(holder, field))},
+    )
+
+
+def _is_same(one: Any, other: Any) -> bool:
+    """Whether two parts of one field are the same object. A column may have lost its default in between."""
+    return bool(one.id == other.id) if isinstance(one, Column) else one is other
+
+
+def without_part(found: Located) -> Descriptor:
+    """The holder without a part that no stored row depends on."""
+    address, holder, part = found
+    if address.catalog == kinds.ATTRDEF:
+        return with_fields(found, default=None)
+    if address.column:  # a NOT NULL constraint is removed with its column
+        return holder
+    holder, field = (
+        with_comment(found, None) if address.catalog == kinds.CONSTRAINT else holder,
+        declared_kind(part).field,
+    )
+    return replace(holder, **{field: tuple(one for one in getattr(holder, field) if one is not part)})
+
+
+def _comment_entry(found: Located) -> tuple[str, Any] | None:
+    """The map of the holder, and the key, under which the comment on a column or a constraint is stored."""
+    address, holder, part = found
+    if address.catalog == kinds.CONSTRAINT:
+        return "constraint_comments", part.name if isinstance(holder, Table) else address.oid
+    return ("column_comments", address.column) if address.catalog == kinds.CLASS and address.column else None
+
+
+def comment_of(found: Located) -> str | None:
+    """An object's comment."""
+    if (entry := _comment_entry(found)) is not None:
+        comments: dict[Any, str] = getattr(found.holder, entry[0], {})
+        return comments.get(entry[1])
+    return getattr(found.part, "comment", None) if found.part is not found.holder or found.is_holder else None
+
+
+def with_comment(found: Located, text: str | None) -> Descriptor:
+    """The holder after an object's comment is set, or removed if `text` is None."""
+    if (entry := _comment_entry(found)) is None:
+        return with_fields(found, comment=text)
+    field, key = entry
+    comments = {known: other for known, other in getattr(found.holder, field, {}).items() if known != key}
+    if text is not None:
+        comments[key] = text
+    return replace(found.holder, **{field: comments}) if hasattr(found.holder, field) else found.holder
