@@ -36,7 +36,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
-from shardforge.sql.catalog.operator_classes import index_layout
+from shardforge.sql.catalog.operator_classes import index_layout, is_inverted
 from shardforge.sql.opclasses.base import OperatorClass
 from shardforge.sql.opclasses.queries import Region, Stretch, Term, united
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
@@ -141,7 +141,8 @@ def guard_of(index: Index) -> Index:
     columns = index.columns
     if index.exclusion:
         columns = tuple(columns[place] for place in equal_places(index))
-    return replace(index, number=index.constraint_oid, columns=columns, method="btree")
+    scattered = index.scattered or is_inverted(index)  # a guard has a shard key only if the entries have one
+    return replace(index, number=index.constraint_oid, columns=columns, method="btree", scattered=scattered)
 
 
 def is_misplaced(table: Table, index: Index) -> bool:

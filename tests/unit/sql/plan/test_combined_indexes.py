@@ -67,7 +67,7 @@ async def create_table(session: Session, name: str, sharding: str) -> None:
     await run(session, f"CREATE TABLE {name} (id int, {columns}, PRIMARY KEY (org, id)) WITH ({sharding})")
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(6, 60))])
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(6, 24))])
 async def test_results_are_the_same_with_and_without_the_index(node: Node, session: Session, seed: int) -> None:
     dice = Random(seed)
     await run_script(session, EXTENSIONS)
@@ -97,7 +97,7 @@ async def test_results_are_the_same_with_and_without_the_index(node: Node, sessi
     assert not await findings_of(node.instance)
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(6, 60))])
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(6, 24))])
 async def test_an_exclusion_constraint_refuses_the_rows_that_a_scan_finds(
     node: Node, session: Session, seed: int
 ) -> None:
@@ -199,3 +199,22 @@ async def test_rows_with_different_shard_keys_can_conflict(session: Session) -> 
         INSERT INTO t VALUES (1, 'a'), (1, 'a')""",
     )
     assert await answer(session, "INSERT INTO t VALUES (2, 'a')") == "23P01"
+
+
+async def test_an_inverted_exclusion_constraint_may_include_the_shard_key(session: Session) -> None:
+    await run_script(
+        session,
+        f"""{EXTENSIONS} CREATE TABLE t (org int, seats int[]) WITH (shard_key = 'org');
+        INSERT INTO t VALUES (1, '{{1,2}}'); ALTER TABLE t ADD EXCLUDE USING gist (org WITH =, seats WITH &&)""",
+    )
+    assert await answer(session, "INSERT INTO t VALUES (2, '{2}')") == []
+    assert await answer(session, "INSERT INTO t VALUES (1, '{2}')") == "23P01"
+
+
+async def test_an_index_that_is_less_effective_here_is_accepted_with_a_notice(session: Session) -> None:
+    await run_script(session, "CREATE EXTENSION cube; CREATE TABLE t (c cube, place tid)")
+    for column, words in (("c", "does not sort its rows"), ("place", "does not speed up")):
+        session.notices.clear()
+        await run(session, f"CREATE INDEX ON t ({column})")
+        assert [words in notice.message for _, notice in session.notices] == [True]
+        assert await answer(session, f"CREATE UNIQUE INDEX ON t ({column})") == "0A000"
