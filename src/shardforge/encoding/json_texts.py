@@ -1,4 +1,4 @@
-"""Formats text, hstore and tsvector values as JSON, the form in which rows and keys store the latter two. PURE.
+"""Formats texts and tsvector values as JSON, the form in which rows and keys store a tsvector. PURE.
 
 Long values are formatted in chunks, so that the caller can yield to the event loop.
 """
@@ -17,15 +17,6 @@ from shardforge.scheduler.yielding import parts
 def json_string(text: str) -> str:
     """A text as a JSON string."""
     return encode_basestring(text) if len(text) <= STRETCH else sliced.quoted(text, encode_basestring)
-
-
-def pairs_text(pairs: Any) -> str:
-    """An hstore as JSON. Rows store this text, and it sorts in the same order as the values."""
-    texts: list[str] = []
-    for part in parts(pairs):
-        some = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]
-        texts.append(sliced.enclosed("", some, ", ", ""))
-    return sliced.enclosed("[", texts, ", ", "]")
 
 
 def lexemes_text(vector: Any, comma: str = ", ") -> str:

@@ -36,9 +36,9 @@ from typing import Any, Final
 
 from shardforge.encoding import storedtypes
 from shardforge.encoding.integer_keys import IntegerKeys
-from shardforge.encoding.json_texts import lexemes_text, pairs_text
+from shardforge.encoding.json_texts import lexemes_text
 from shardforge.encoding.letters import lower, lower_keeping_dotted_i
-from shardforge.encoding.storedtypes import KIND_OF, element_of, is_composite, kind_of, range_of, subtype_of
+from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import PIECE
@@ -131,8 +131,8 @@ def _citext(fold: Callable[[str], str], value: str) -> bytes:
     return _text(fold(value))
 
 
-def _hstore(value: object) -> bytes:
-    return _text(pairs_text(value))
+def _declared(key: Encode, value: Any) -> bytes:
+    return bytea_payload(key(value))
 
 
 def _tsvector(value: object) -> bytes:
@@ -215,7 +215,6 @@ _PAYLOADS: Final[dict[str, Encode]] = {
     "text": _text,
     "bpchar": _bpchar,
     "citext": partial(_citext, lower),
-    "hstore": _hstore,
     "tsvector": _tsvector,
     "jsonb": _jsonb,
     "bytea": bytea_payload,
@@ -349,10 +348,12 @@ def _payload(oid: int) -> Encode:
         return partial(_range, _payload(subtype_of(oid)))
     if range_of(oid):
         return partial(_multirange, _payload(range_of(oid)))
-    if is_shape(oid):
+    if kind_of(oid) in _SHAPES:
         return partial(_shape, _SHAPES[kind_of(oid)])
     if oid == storedtypes.DOTTED_CITEXT:
         return partial(_citext, lower_keeping_dotted_i)
+    if (key := declared_key(oid)) is not None:
+        return partial(_declared, key)
     payload = _PAYLOADS.get(kind_of(oid))
     if payload is None:
         kind = kind_of(oid) or f"with oid {oid}"
@@ -364,12 +365,13 @@ def can_be_key(oid: int) -> bool:
     """Whether all values of the type have an ordered key encoding. For a composite type, that depends on its fields."""
     oid = element_of(oid) or oid
     oid = range_of(oid) or oid
-    return kind_of(subtype_of(oid) or oid) in _PAYLOADS
+    return kind_of(subtype_of(oid) or oid) in _PAYLOADS or declared_key(oid) is not None
 
 
-def is_shape(oid: int) -> bool:
-    """Whether the type is a shape, which has no order and is indexed by position."""
-    return kind_of(oid) in _SHAPES
+def declared_key(oid: int) -> Encode | None:
+    """The key form that an extension's type defines itself, if any. Keys store it like a bytea."""
+    form = storedtypes.form_of(oid)
+    return None if form is None else form.key
 
 
 # ---- columns and whole keys ----------------------------------------------------------------------
@@ -379,7 +381,7 @@ _WORDS: Final = frozenset(("int2", "int4", "int8", "oid", "date", "time", "times
 
 def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
     null = _NULL_FIRST if nulls_first else _NULL_LAST
-    if KIND_OF.get(oid) in _WORDS:
+    if kind_of(oid) in _WORDS:
         if descending:
             return lambda value: null if value is None else _pack_tagged(2, _BIAS - 1 - value)
         return lambda value: null if value is None else _pack_tagged(2, value + _BIAS)
@@ -404,7 +406,7 @@ def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder
 
     Raises: QueryError 0A000 for a type without a key order (json).
     """
-    if all(KIND_OF.get(oid) in _WORDS and not descending for oid, descending, _ in columns):
+    if all(kind_of(oid) in _WORDS and not descending for oid, descending, _ in columns):
         return IntegerKeys(prefix, _VALUE, [_NULL_FIRST if column[2] else _NULL_LAST for column in columns]).encode
     encoders = [_column(oid, descending=down, nulls_first=nulls_first) for oid, down, nulls_first in columns]
     if len(encoders) == 1:
@@ -438,7 +440,7 @@ def _canonical_numeric(value: Decimal) -> bytes:
 
 
 def _hashed_column(oid: int) -> Encode:
-    if KIND_OF.get(oid) != "numeric":
+    if kind_of(oid) != "numeric":
         return _column(oid, descending=False, nulls_first=True)
     return lambda value: _NULL_FIRST if value is None else _VALUE + _canonical_numeric(value)
 
@@ -560,7 +562,7 @@ def hashed_key_encoder(
     count = len(columns) if hashed is None else hashed
     prefixes = bucket_prefixes(table_id, index_id)
     encode = key_encoder(columns)
-    ascending = all(KIND_OF.get(oid) != "numeric" and not descending for oid, descending, _ in columns[:count])
+    ascending = all(kind_of(oid) != "numeric" and not descending for oid, descending, _ in columns[:count])
     if count == len(columns) == 1 and ascending:
         # One ascending column: the key bytes are the hash input, except for where NULL sorts.
         null_bucket = bucket_of((None,), (columns[0][0],))

@@ -1,8 +1,13 @@
-"""Describes the storable types and their structure by oid alone, so that storage needs no catalog. PURE."""
+"""Describes the storable types and their structure by oid alone, so that storage needs no catalog. PURE.
+
+PostgreSQL's own types are listed here. An extension's type has a `StoredForm` in its own module instead, which the
+registry of SQL types announces with `declare` when it is imported.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
 DOTTED_CITEXT: Final = 9978
 DOTTED_CITEXT_ARRAY: Final = 9979
@@ -76,15 +81,6 @@ KIND_OF: Final[dict[int, str]] = {
     5038: "json",
     5069: "xid8",
     DOTTED_CITEXT: "citext",
-    14000: "citext",
-    14300: "hstore",
-    14600: "text",
-    14645: "text",
-    14661: "text",
-    15200: "text",
-    15600: "cube",
-    15780: "bytea",
-    16100: "bytea",
 }
 """Type oid -> how its values are stored; arrays are in ELEMENT_OF."""
 
@@ -165,15 +161,6 @@ ELEMENT_OF: Final[dict[int, int]] = {
     6153: 4534,
     6155: 4535,
     6157: 4536,
-    14004: 14000,
-    14304: 14300,
-    14603: 14600,
-    14648: 14645,
-    14664: 14661,
-    15203: 15200,
-    15605: 15600,
-    15785: 15780,
-    16101: 16100,
 }
 """Array type oid -> its element type's oid."""
 
@@ -214,6 +201,33 @@ _BOUNDS: Final = tuple(
 """FROZEN: the subtypes that user-defined ranges support. Append new ones at the end."""
 
 
+class StoredForm(NamedTuple):
+    """How an extension's type is stored in rows and in keys. FROZEN once released."""
+
+    kind: str
+    """The storage kind. A type that names one of `KIND_OF` has its values and encodings, and needs no functions."""
+    encode: Callable[[Any], bytes] | None = None
+    decode: Callable[[bytes], Any] | None = None
+    key: Callable[[Any], bytes] | None = None
+    """The key form, which is equal exactly for equal values. It is escaped, so one key may be a prefix of another."""
+    is_ordered: bool = True
+    """Whether keys sort as the values do. Otherwise they serve only `=`."""
+
+
+_DECLARED: Final[dict[int, Callable[[], StoredForm | None]]] = {}
+
+
+def declare(oid: int, array: int, load: Callable[[], StoredForm | None]) -> None:
+    """Announce an extension's type and its array type. `load` imports the type's module, so it runs on first use."""
+    _DECLARED[oid] = load
+    ELEMENT_OF[array] = oid
+
+
+def form_of(oid: int) -> StoredForm | None:
+    """The stored form of an extension's type, or None for any other type."""
+    return _DECLARED[oid]() if oid in _DECLARED else None
+
+
 def range_type_oid(subtype: int, number: int) -> int:
     """The oid for a user-defined range type over `subtype`, or 0 if that subtype is unsupported."""
     if subtype not in _BOUNDS:
@@ -223,7 +237,10 @@ def range_type_oid(subtype: int, number: int) -> int:
 
 def kind_of(oid: int) -> str:
     """The storage kind of a type, or "" if it has none. An enum value is stored as its sort position."""
-    return KIND_OF.get(oid) or ("enum" if oid in ENUM_OIDS and oid % 2 == 0 else "")
+    if oid in KIND_OF:
+        return KIND_OF[oid]
+    form = form_of(oid)
+    return form.kind if form is not None else "enum" if oid in ENUM_OIDS and oid % 2 == 0 else ""
 
 
 def element_of(oid: int) -> int:

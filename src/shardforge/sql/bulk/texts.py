@@ -26,7 +26,7 @@ from shardforge.sql.bulk.messages import Settings, TextFormat
 from shardforge.sql.catalog.descriptors import Column as TableColumn
 from shardforge.sql.types import oids
 from shardforge.sql.types.numeric import precision_and_scale
-from shardforge.sql.types.registry import coercion, input_function
+from shardforge.sql.types.registry import codec, coercion, input_function
 from shardforge.storage.rows.rowblocks import Column, width_of
 from shardforge.storage.rows.valuecodec import filler, fixed, variable
 
@@ -195,7 +195,9 @@ class TextReader:
             return _bytes(text)
         if oid in (oids.VARCHAR, oids.BPCHAR):
             return _limited(text, typmod, pad=oid == oids.BPCHAR, ascii=self._is_ascii)
-        return None
+        convert = codec(oid).bulk
+        converted = None if convert is None else convert(text, typmod)
+        return None if converted is None else _bytes(converted)
 
     def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
         """Convert each value with the type's input function and assignment coercion. Raises FallbackError."""

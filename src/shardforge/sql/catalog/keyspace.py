@@ -533,7 +533,7 @@ def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
     """Build a function (key, offset of a shard key column) -> offset after it, or -1 if the type does not match."""
     kind = kind_of(oid)
     width = {"bool": 1, "uuid": 16, "interval": 12, "timetz": 12}.get(kind)
-    if width is None and kind in ("text", "bpchar", "bytea", "citext", "hstore", "tsvector"):
+    if kind in ("text", "bpchar", "bytea", "citext", "tsvector") or keys.declared_key(oid) is not None:
         return _skip_escaped
     if kind == "xid8":
         return _skip_unsigned

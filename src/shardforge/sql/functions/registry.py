@@ -22,10 +22,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
+from itertools import chain
 from pkgutil import walk_packages
 from typing import Any
 
 from shardforge.sql.pgdata import ProcRow
+from shardforge.sql.pgdata.modules import EXTENSION_MODULES
 from shardforge.sql.types import registry as types
 
 type Function = Callable[..., Any]
@@ -69,8 +71,9 @@ def signature(proc: ProcRow) -> str:
 def load_in_steps() -> Iterator[None]:
     """Import the function modules, yielding after each one. Importing all of them takes about 0.1 s."""
     package = import_module(__package__)
-    for module in walk_packages(package.__path__, f"{__package__}."):
-        import_module(module.name)
+    own = (module.name for module in walk_packages(package.__path__, f"{__package__}."))
+    for name in chain(own, EXTENSION_MODULES):
+        import_module(name)
         yield
 
 

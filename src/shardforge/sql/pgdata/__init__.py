@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 from shardforge.scheduler.yielding import each
 from shardforge.sql.pgdata.ctypes import ctype_of
 from shardforge.sql.pgdata.ctypes import without_ctype as without_ctype
+from shardforge.sql.pgdata.modules import EXTENSION_MODULES, rows_of_module
 
 EXTENSION_OIDS: Final = range(14000, 16384)
 LATER_VECTOR_OIDS: Final = range(16100, 16250)
@@ -56,6 +57,8 @@ class ExtensionRow(NamedTuple):
     comment: str
     requires: tuple[str, ...] = ()
     """The extensions that it needs."""
+    since: int = 0
+    """The cluster version from which it can be created, if some supported release lacks it."""
 
 
 class TypeRow(NamedTuple):
@@ -217,7 +220,8 @@ class ForeignKeyRow(NamedTuple):
 
 def _lines(*tables: str) -> list[str]:
     texts = (files(__name__).joinpath(f"{table}.tsv").read_text("utf-8") for table in tables)
-    return [line for text in texts for line in text.splitlines()]
+    added = [line for module in EXTENSION_MODULES for table, line in rows_of_module(module) if table in tables]
+    return [line for text in texts for line in text.splitlines()] + added
 
 
 class _Lazy[Row]:
@@ -284,7 +288,16 @@ def extensions() -> dict[str, ExtensionRow]:
     """The extensions that can be created, by name."""
     rows = (line.split("\t") for line in _lines("extension"))
     parsed = [
-        ExtensionRow(int(f[0]), f[1], f[2], f[3] == "t", f[4] == "t", f[5], tuple(filter(None, f[6].split(","))))
+        ExtensionRow(
+            int(f[0]),
+            f[1],
+            f[2],
+            f[3] == "t",
+            f[4] == "t",
+            f[5],
+            tuple(filter(None, f[6].split(","))),
+            *map(int, f[7:]),
+        )
         for f in rows
     ]
     return {row.name: row for row in parsed}

@@ -2,7 +2,8 @@
 
 A type module is a module of this package (`integers`, `floats`, `json.codecs`, ...) that defines a tuple `CODECS` with
 one `Codec` per type. The registry collects them. Only the codecs define a value's text form, its PostgreSQL binary form
-and the effect of a type modifier. The registry imports type modules lazily, so they may import it.
+and the effect of a type modifier. An extension's codec also defines how its values are stored. The registry imports
+type modules lazily, so they may import it.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.metering import make_room
 from shardforge.scheduler.sliced import PIECE
@@ -104,6 +106,13 @@ class Codec:
     """The character that separates such values in an array literal."""
     modified_input: Callable[[TypeSettings, int], Input] | None = None
     """A variant of `input` that takes a typmod, for types whose text is interpreted differently under one."""
+    stored: StoredForm | None = None
+    """The stored form and key form of an extension's type."""
+    bulk: Callable[[Any, int], Any] | None = None
+    """For a large COPY: converts an Arrow array of texts, under a typmod, to an array of their stored forms.
+
+    It returns None if some text needs `input`, which also reports errors. Without it, `input` converts each value.
+    """
 
 
 def plain(function: Callable[..., Any]) -> Callable[[TypeSettings], Callable[..., Any]]:

@@ -3,6 +3,7 @@
 To add types, write a module in this package that defines `CODECS: tuple[Codec, ...]` (see `base.Codec`), and list its
 name and oids in `_MODULES` below. The module is imported when one of its types is first used. Array and range types
 need no entry: `array.array_codec` and `ranges.range_codec` derive their codecs from the element type or subtype.
+Neither do the types of `pgdata.modules`.
 
 The oid of a user-defined type encodes whether it is an enum, a range or a composite type (`storedtypes`). The registry
 knows such a type only by a name made from its oid, such as `enum_<oid>`. That name is used in *stored text*, the SQL
@@ -18,7 +19,7 @@ Source: PostgreSQL 15, pg_type and src/backend/utils/adt/format_type.c.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from importlib import import_module
 from typing import Any, cast
 
@@ -26,6 +27,8 @@ from shardforge.encoding.storedtypes import (
     ENUM_OIDS,
     RECORD_OIDS,
     ROW_OIDS,
+    StoredForm,
+    declare,
     element_of,
     is_composite,
     range_of,
@@ -33,6 +36,7 @@ from shardforge.encoding.storedtypes import (
 )
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
+from shardforge.sql.pgdata.modules import module_of_types
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Input, Output, SqlType, TypeSettings
 
@@ -95,7 +99,7 @@ _MODULES: dict[str, tuple[int, ...]] = {
     "contrib.vector": (oids.VECTOR, oids.HALFVEC),
 }
 
-_HOME = {oid: module for module, members in _MODULES.items() for oid in members}
+_HOME = {oid: f"shardforge.sql.types.{module}" for module, members in _MODULES.items() for oid in members}
 
 _TYPES: dict[int, SqlType] = {
     row.oid: SqlType(
@@ -111,6 +115,7 @@ _TYPES: dict[int, SqlType] = {
     )
     for row in pgdata.types() + pgdata.extension_types()
 }
+_HOME |= {oid: module for oid, module in module_of_types().items() if not _TYPES[oid].element}
 _NAMED = {t.name: t for t in _TYPES.values() if t.oid not in pgdata.EXTENSION_OIDS}
 _OF_EXTENSIONS = {t.name: t for t in _TYPES.values() if t.oid in pgdata.EXTENSION_OIDS}
 
@@ -241,8 +246,17 @@ def codec(oid: int) -> Codec:
     home = _HOME.get(sql_type.oid)
     if home is None:
         raise unsupported(f"type {sql_type.display}")
-    declared: tuple[Codec, ...] = import_module(f"shardforge.sql.types.{home}").CODECS
+    declared: tuple[Codec, ...] = import_module(home).CODECS
     return next(member for member in declared if member.oid == sql_type.oid)
+
+
+def _stored_form(oid: int) -> StoredForm | None:
+    return codec(oid).stored
+
+
+for _type in _OF_EXTENSIONS.values():
+    if _type.oid in _HOME:
+        declare(_type.oid, _type.array, partial(_stored_form, _type.oid))
 
 
 def supported(oid: int) -> bool:

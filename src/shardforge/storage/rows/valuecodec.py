@@ -22,8 +22,8 @@ from json.encoder import encode_basestring
 from math import prod
 from typing import Any, Final, NamedTuple
 
-from shardforge.encoding.json_texts import json_string, lexemes_text, pairs_text
-from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
+from shardforge.encoding.json_texts import json_string, lexemes_text
+from shardforge.encoding.storedtypes import element_of, form_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
@@ -151,10 +151,6 @@ def fixed(oid: int) -> Fixed | None:
 # ---- variable ------------------------------------------------------------------------------------
 
 
-def _decode_pairs(data: bytes) -> Sequence[tuple[str, str | None]]:
-    return frozen(map(tuple, json_tree(data)))
-
-
 def _encode_lexemes(vector: Any) -> bytes:
     return vector.stored if type(vector) is StoredVector else sliced.encoded(lexemes_text(vector, ","))
 
@@ -229,15 +225,6 @@ def _decode_points(data: bytes, start: int = 0) -> Any:
     return frozen(_TWO_FLOATS.iter_unpack(memoryview(data)[start:]))
 
 
-def _encode_cube(corners: Any) -> bytes:
-    return bytes((len(corners),)) + b"".join([struct.pack(f"<{len(corner)}d", *corner) for corner in corners])
-
-
-def _decode_cube(data: bytes) -> Any:
-    numbers = struct.unpack_from(f"<{len(data) // 8}d", data, 1)
-    return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
-
-
 def _encode_tid(place: Any) -> bytes:
     return _TID.pack(place.number, place.key is not None) + bytes(place.key or b"")
 
@@ -255,7 +242,6 @@ _VARIABLE: Final[dict[str, Variable]] = {
     "json": _TEXT,
     "citext": _TEXT,
     "tsvector": Variable(_encode_lexemes, _decode_lexemes),
-    "hstore": Variable(lambda value: sliced.encoded(pairs_text(value)), _decode_pairs),
     "bytea": Variable(bytes, bytes),
     "numeric": Variable(lambda value: str(value).encode(), _decode_numeric),
     "jsonb": Variable(_encode_jsonb, _decode_jsonb),
@@ -264,7 +250,6 @@ _VARIABLE: Final[dict[str, Variable]] = {
         lambda data: (data[0] == 1, _decode_points(data, 1)),
     ),
     "polygon": Variable(_encode_points, _decode_points),
-    "cube": Variable(_encode_cube, _decode_cube),
     "tid": Variable(_encode_tid, _decode_tid),
     "jsonpath": Variable(lambda path: sliced.encoded(str(path)), lambda data: _Classes.jsonpath(sliced.decoded(data))),
 }
@@ -284,6 +269,9 @@ def variable(oid: int) -> Variable:
         return _multirange(_range(subtype_of(range_of(oid))))
     if is_composite(oid):
         return _RECORD
+    form = form_of(oid)
+    if form is not None and form.encode is not None and form.decode is not None:
+        return Variable(form.encode, form.decode)
     codec = _VARIABLE.get(kind_of(oid))
     if codec is None:
         raise unsupported(f"storing values of the type with oid {oid}")

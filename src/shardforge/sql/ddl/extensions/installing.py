@@ -26,6 +26,7 @@ from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.extensions.control import Control
 from shardforge.sql.extensions.package import Package, Script, check_name
 from shardforge.sql.parse.options import options_by_name
+from shardforge.versions import ClusterVersion, too_early
 
 _ECHO: Final = re.compile(r"^\\echo.*", re.MULTILINE)
 _PLACEHOLDER: Final = re.compile(r"@extowner@|@extschema(?::([^@\n]++))?@|MODULE_PATHNAME")
@@ -108,6 +109,8 @@ async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) ->
         if pgdata.extension_of(row.oid) == name and ddl.catalog.user_type(schema.name, row.typname):
             raise QueryError(f'type "{row.typname}" already exists', "42710")
     await _require(ddl, name, control, request)  # first, so that required extensions get lower oids
+    if (own := pgdata.extensions().get(name)) is not None and own.since > ddl.store.coordinator.cluster_version:
+        raise too_early(f'extension "{name}"', ClusterVersion(own.since))
     extension = Extension(await ddl.new_oid(), name, schema.id, version, ddl.owner, control.comment)
     if from_files:
         extension = replace(extension, from_files=True, relocatable=control.relocatable)

@@ -20,7 +20,7 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Final, NamedTuple, cast
 
-from shardforge.encoding.storedtypes import element_of, kind_of
+from shardforge.encoding.storedtypes import element_of, form_of, kind_of
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
@@ -223,9 +223,10 @@ def _has_value(term: Term) -> bool:
 
 
 def keys_are_ordered(type_oid: int) -> bool:
-    """Whether keys sort as the type's values do. Keys of vectors, cubes and text search types serve only `=`."""
-    unordered = (oids.VECTOR, oids.HALFVEC, oids.CUBE, oids.TSQUERY, oids.TSVECTOR)
-    return (element_of(type_oid) or type_oid) not in unordered
+    """Whether keys sort as the type's values do. Otherwise they serve only `=`."""
+    oid = element_of(type_oid) or type_oid
+    form = form_of(oid)
+    return oid not in (oids.TSQUERY, oids.TSVECTOR) if form is None else form.is_ordered
 
 
 def _bounds(term: Term) -> bool:

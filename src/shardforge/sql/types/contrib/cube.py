@@ -13,6 +13,7 @@ import struct
 from functools import total_ordering
 from typing import Final, NoReturn
 
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile
@@ -186,4 +187,17 @@ def _send(cube: Cube) -> bytes:
     return _HEAD.pack(head) + b"".join([struct.pack(f"!{len(corner)}d", *corner) for corner in cube])
 
 
-CODECS = (Codec(oids.CUBE, plain(parse_cube), _writer, plain(_receive), plain(_send), sort_key=CubeOrder),)
+def _encode(corners: Cube) -> bytes:
+    return bytes((len(corners),)) + b"".join([struct.pack(f"<{len(corner)}d", *corner) for corner in corners])
+
+
+def _decode(data: bytes) -> Cube:
+    numbers = struct.unpack_from(f"<{len(data) // 8}d", data, 1)
+    return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
+
+
+_STORED: Final = StoredForm("cube", _encode, _decode, is_ordered=False)
+"""A cube has the keys of a shape (`encoding.keys`)."""
+CODECS = (
+    Codec(oids.CUBE, plain(parse_cube), _writer, plain(_receive), plain(_send), sort_key=CubeOrder, stored=_STORED),
+)

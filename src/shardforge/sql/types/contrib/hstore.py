@@ -10,13 +10,14 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Final
+from typing import Any, Final
 
-from shardforge.encoding.json_texts import pairs_text
+from shardforge.encoding.json_texts import json_string
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import CHUNK, frozen
-from shardforge.scheduler.yielding import each, yield_point
+from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.array import in_quotes
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, cut_short, plain
@@ -24,6 +25,7 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.tokens import TokenPattern, behind_blanks, group_of
+from shardforge.storage.rows.valuecodec import json_tree
 
 type Hstore = Sequence[tuple[str, str | None]]
 """A `frozen` sequence of pairs, in jsonb key order."""
@@ -134,4 +136,22 @@ def _sender(settings: TypeSettings) -> Send:
     return send
 
 
-CODECS = (Codec(oids.HSTORE, plain(parse_hstore), plain(format_hstore), _receiver, _sender, sort_key=pairs_text),)
+def _json_text(pairs: Any) -> str:
+    """An hstore as JSON. Rows store this text, and it sorts in the same order as the values."""
+    texts: list[str] = []
+    for part in parts(pairs):
+        some = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]
+        texts.append(sliced.enclosed("", some, ", ", ""))
+    return sliced.enclosed("[", texts, ", ", "]")
+
+
+def _encode(pairs: Any) -> bytes:
+    return sliced.encoded(_json_text(pairs))
+
+
+_STORED: Final = StoredForm("hstore", _encode, lambda data: frozen(map(tuple, json_tree(data))), key=_encode)
+CODECS = (
+    Codec(
+        oids.HSTORE, plain(parse_hstore), plain(format_hstore), _receiver, _sender, sort_key=_json_text, stored=_STORED
+    ),
+)

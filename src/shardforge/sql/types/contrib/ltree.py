@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from shardforge.encoding.letters import WIDE_BLANKS, without_newer
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -217,7 +218,7 @@ def _codec(oid: int, name: str, parse_any: Input) -> Codec:
         write = text_sender(settings)
         return lambda value: b"\x01" + write(value)
 
-    return Codec(oid, reader, plain(same), receiver, sender)
+    return Codec(oid, reader, plain(same), receiver, sender, stored=StoredForm("text"))
 
 
 CODECS = (

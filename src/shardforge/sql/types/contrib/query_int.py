@@ -11,6 +11,7 @@ import re
 from functools import lru_cache
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, plain
@@ -46,5 +47,6 @@ CODECS = (
         plain(same),
         plain(_no_binary_form),
         plain(_no_binary_form),
+        stored=StoredForm("text"),
     ),
 )

@@ -14,6 +14,7 @@ from typing import Any, Final
 import numpy as np
 
 from shardforge.encoding.letters import BLANKS
+from shardforge.encoding.storedtypes import StoredForm
 from shardforge.errors import QueryError
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Output, TypeSettings, bad_binary, cut_short, plain
@@ -80,6 +81,7 @@ class VectorType:
             plain(self._receive),
             plain(self.send),
             sort_key=self.order_of,
+            stored=StoredForm("bytea", is_ordered=False),
             coercion=self._coercion,
             typmod_in=length_typmod_in(self.name, DIMENSIONS_MAX, what="dimensions"),
             typmod_out=lambda typmod: f"({typmod})",
