@@ -18,7 +18,7 @@ WITHOUT_OIDS = {
     "Binding": "sort written details value",
     "Bindings": "routine",
     "BoundRow": "columns",
-    "Cast": "context method",
+    "Cast": "context method comment",
     "Check": "name",
     "Collation": "name provider locale ctype encoding library order version comment",
     "Column": "id name typmod identity missing not_null_constraint semantics",

@@ -8,7 +8,7 @@ import pytest
 from shardforge.ids import ShardId
 from shardforge.storage.layout import DataDirectory
 from tests.golden.releases import FORMAT_1, check_answers, unpacked
-from tests.inprocess import run, run_text, running_node, session_of
+from tests.inprocess import failure, run, run_text, running_node, session_of
 
 
 async def test_every_row_is_there_and_can_be_changed(tmp_path: Path) -> None:
@@ -28,6 +28,20 @@ async def test_every_row_is_there_and_can_be_changed(tmp_path: Path) -> None:
                 assert changed == [["calm", "{1,NULL,3,4}"]]
                 await run(session, "DELETE FROM shop.orders WHERE customer = 1001")
                 await run(session, "UPDATE kinds SET feeling = 'glad', numbers = '{1,NULL,3}' WHERE id = 1")
+
+
+async def test_its_tables_are_dropped_with_exactly_their_dependents(tmp_path: Path) -> None:
+    """Their row types have ordinary oids, and no array types."""
+    async with running_node(unpacked(FORMAT_1, tmp_path)) as node:
+        session = session_of(node)
+        await run(session, "CREATE FUNCTION named(shop.customers) RETURNS text LANGUAGE sql AS 'SELECT $1.name'")
+        assert await run(session, "SELECT FROM pg_depend WHERE pg_describe_object(classid, objid, 0) IS NULL") == []
+        refused = await failure(session, "DROP TABLE shop.customers")
+        assert "function named(shop.customers) depends on type shop.customers" in refused.detail
+        await run(session, "ALTER TABLE shop.customers DROP CONSTRAINT customers_name_key")
+        await run(session, "DROP TABLE shop.customers CASCADE")
+        left = await run(session, "SELECT tablename FROM pg_tables WHERE schemaname = 'shop' ORDER BY 1")
+        assert left == [("events",), ("orders",)]
 
 
 @pytest.mark.parametrize("copied", [False, True])

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
+
+from shardforge.versions import ClusterVersion, Declared
 
 
 class Parameter(msgspec.Struct, frozen=True):
@@ -54,6 +58,7 @@ class Cast(msgspec.Struct, frozen=True):
     """pg_cast.castcontext: 'i', 'a' or 'e'."""
     method: str
     """pg_cast.castmethod: 'f', 'i' or 'b'."""
+    comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
 
 
 class Aggregate(msgspec.Struct, frozen=True):

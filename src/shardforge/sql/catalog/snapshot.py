@@ -404,7 +404,7 @@ class CatalogSnapshot:
 
     def descriptors_referring(self, keys: Collection[object], named: Named[Any]) -> list[Any]:
         """As `referring`, for relations, types, routines, named objects and schemas."""
-        sets = (self._relations, self.user_types.by_id, self.routines.by_id, self.objects.by_id, self._schemas)
+        sets: Any = (self._relations, self.user_types.by_id, self.routines.by_id, self.objects.by_id, self._schemas)
         return [one for number, some in enumerate(sets) for one in self._referrers(named, some, number).of(keys)]
 
     def _referrers(self, named: Named[Any], objects: SharedMap[int, Any], number: int = 0) -> Referrers:

@@ -5,7 +5,8 @@ A session calls `execute_ddl(node, ctx)`, which returns the command tag. `dispat
 and names.
 
     tables/  indexes/  views/  routines/  usertypes/  privileges/  extensions/      statements, by kind of object
-    drop/         DROP and its dependency tracking
+    objects/      COMMENT, RENAME, OWNER and SET SCHEMA, for all kinds
+    drop/         DROP, for all kinds
     backfill/     work that reads all rows of a table: index builds and rewrites
 
 Invariants: only `Ddl.apply` writes descriptors (the stored definitions of objects), and it writes them into the

@@ -17,9 +17,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import naming_types
-from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.backfill.verification import verify_changed
-from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
 from shardforge.sql.ddl.definition_upgrade import keep_meanings
@@ -33,6 +31,7 @@ from shardforge.sql.ddl.indexes.reindex import reindex
 from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target
 from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
+from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename
 from shardforge.sql.ddl.operator_classes.statements import alter_family, create_class, create_family
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.privileges.grants import grant

@@ -6,20 +6,16 @@ Source: PostgreSQL 15, src/backend/catalog/namespace.c, indexcmds.c (makeObjectN
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Column, Database, Schema, Table
-from shardforge.sql.catalog.kinds import BY_SYNTAX, CLASS, KINDS, IndexRelation, Relation, StoredRelation, declared_kind
+from shardforge.sql.catalog.descriptors import Database, Schema, Table
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, Relation, StoredRelation, declared_kind
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.stored.chosen_names import NAME_MAX
-
-RELATION_KINDS: Final = frozenset(
-    kind.syntax for kind in KINDS if kind.catalog == CLASS and kind.struct not in (None, Column)
-)
-"""The parser's constants for the kinds of relations that users can create."""
 
 
 def sql_words(kind: str) -> str:
@@ -223,7 +219,7 @@ def checked_name(name: str) -> str:
     return encoded[:NAME_MAX].decode(errors="ignore")
 
 
-def refuse_kind(found: Relation, wanted: str) -> QueryError:
+def refuse_kind(found: Relation | Index, wanted: str) -> QueryError:
     """Build the error for a relation that is not of the kind that the statement specifies."""
     article = "an" if wanted == "index" else "a"
     return QueryError(f'"{found.name}" is not {article} {wanted}', "42809")

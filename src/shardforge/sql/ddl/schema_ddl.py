@@ -1,4 +1,4 @@
-"""Implements CREATE SCHEMA and ALTER SCHEMA ... RENAME.
+"""Implements CREATE SCHEMA.
 
 Source: PostgreSQL 15, src/backend/commands/schemacmds.c.
 """
@@ -8,11 +8,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Schema
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import checked_name
@@ -32,7 +29,7 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
         name = name or role.name
     assert name is not None, "the grammar requires a name or a role"
     name = checked_name(name)
-    _check_name(name)
+    check_schema_name(name)
     if (known := ddl.catalog.schema_by_name(name)) is not None:
         if not node.get("if_not_exists"):
             raise QueryError(f'schema "{name}" already exists', "42P06")
@@ -49,7 +46,7 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
 
 async def new_schema(ddl: Ddl, name: str, owner: int) -> Schema:
     """Create an empty schema. Raises: 42939, 42501."""
-    _check_name(name)
+    check_schema_name(name)
     schema = Schema(await ddl.new_oid(), checked_name(name), ddl.database_id, owner)
     await ddl.put(schema)
     return schema
@@ -62,7 +59,8 @@ def _kind(element: Node) -> str:
     return kind
 
 
-def _check_name(name: str) -> None:
+def check_schema_name(name: str) -> None:
+    """Raise 42939 for a name that is reserved for system schemas."""
     if name.startswith("pg_"):
         raise QueryError(
             f'unacceptable schema name "{name}"',
@@ -84,14 +82,3 @@ def _placed(element: Node, schema: str) -> Node:
             "42P15",
         )
     return {kind: {**node, field: {**node[field], "schemaname": schema}}}
-
-
-async def rename_schema(ddl: Ddl, old: str, new: str) -> None:
-    """ALTER SCHEMA RENAME TO."""
-    schema = ddl.catalog.schema_for_lookup(old, ddl.search_path)
-    if old in SYSTEM_SCHEMAS:
-        raise QueryError(f"permission denied for schema {old}", "42501")
-    if ddl.catalog.schema_by_name(new) is not None:
-        raise QueryError(f'schema "{new}" already exists', "42P06")
-    _check_name(new)
-    await ddl.put(replace(schema, name=new))

@@ -19,9 +19,9 @@ from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.parts import column_oid, columns_with_oid
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.holders import policy_by_oid, rewrite_oid, rule_by_oid, view_by_rule
-from shardforge.sql.stored.listed_not_nulls import listed_not_nulls, not_null_by_oid
+from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
+from shardforge.sql.stored.not_nulls import not_nulls
 from shardforge.sql.types.registry import find_type
 from shardforge.sql.types.textsearch_names import UNACCENT
 
@@ -101,6 +101,8 @@ def creation_order(address: Address) -> tuple[int, int, int]:
         oid, offset = (oid - start) // 2, -2 if address.catalog == kinds.CLASS else -(oid % 2)
     elif address.catalog == kinds.ATTRDEF:
         offset = address.column
+    elif address.catalog == kinds.DEFAULT_ACL:  # its oid is only its position in a list
+        oid += ROW_OIDS.start
     return oid, offset, -address.column
 
 
@@ -115,6 +117,8 @@ def address_by_oid(catalog: CatalogSnapshot, oid: int) -> Address | None:
     found = catalog.objects.get(oid) or catalog.schema_by_id(oid) or catalog.relation_by_id(oid)
     if found is not None:
         return address_of(found)
+    if oid in catalog.parts.row_types:  # release 0.1.0 took the oids of row types straight from the counter
+        return Address(kinds.TYPE, oid)
     if oid in catalog.parts.constraints:
         return Address(kinds.CONSTRAINT, oid)
     return next((address_of(one) for _, one in catalog.routines.operators() if one.oid == oid), None)
@@ -150,8 +154,8 @@ def _candidates(catalog: CatalogSnapshot, address: Address) -> Iterator[tuple[An
             if isinstance(relation, IndexRelation):
                 yield relation.table, relation.index
             found = relation if isinstance(relation, StoredRelation | CompositeType) else None
-        case kinds.TYPE if oid >= ROW_OIDS.start:
-            found = catalog.row_type(base_of(oid)) if oid in ROW_OIDS else catalog.type_by_id(oid)
+        case kinds.TYPE if oid:
+            found = catalog.parts.row_types.get(oid) or catalog.type_by_id(oid)
         case kinds.PROC if oid >= FIRST_USER_OID:
             found = catalog.routines.stored(oid)
         case kinds.NAMESPACE:
@@ -196,7 +200,7 @@ def _of_column(catalog: CatalogSnapshot, address: Address) -> Iterator[tuple[Any
     oid = address.oid
     relation = catalog.row_type(oid) if oid in COMPOSITE_OIDS else catalog.relations_by_id.get(oid)
     if isinstance(relation, Table) and address.catalog == kinds.CONSTRAINT:
-        constraints = listed_not_nulls(catalog, relation).values()
+        constraints = not_nulls(catalog, relation)
         yield from ((relation, one) for one in constraints if one.column.id == address.column)
     elif isinstance(relation, Table | View | CompositeType):
         for column in relation.columns:

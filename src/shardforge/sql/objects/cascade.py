@@ -17,7 +17,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.objects.addresses import Address, creation_order
+from shardforge.sql.objects.addresses import Address, Located, creation_order
 from shardforge.sql.objects.graph import Edge, Graph
 from shardforge.sql.objects.identities import describe
 from shardforge.sql.stored.references import (
@@ -76,6 +76,11 @@ class Cascade:
     def addresses(self) -> list[Address]:
         """All objects to drop, each after its dependents."""
         return [target.address for target in self._targets]
+
+    @property
+    def stored(self) -> list[Located]:
+        """The definitions of those objects. The members of built-in extensions have none."""
+        return [found for target in self._targets if (found := self._graph.locate(target.address))]
 
     def _has_query(self, address: Address) -> bool:
         relation = self._catalog.relations_by_id.get(address.oid)

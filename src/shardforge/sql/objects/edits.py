@@ -20,7 +20,8 @@ def next_version(holder: Descriptor) -> Descriptor:
 
 def with_fields(found: Located, **fields: Any) -> Descriptor:
     """The holder after some fields of an object have changed."""
-    holder, part = found.holder, found.part
+    holder: Descriptor = found.holder
+    part: object = found.part
     if part is holder:
         return replace(holder, **fields)
     field = declared_kind(part).field

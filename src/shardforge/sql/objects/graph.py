@@ -24,6 +24,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
+    Check,
     Column,
     CompositeType,
     Database,
@@ -45,7 +46,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.extensions.built_in import PLPGSQL_OID
 from shardforge.sql.extensions.members import members_of, objects_by_oid
-from shardforge.sql.objects.addresses import Address, address_by_oid, address_of, locate
+from shardforge.sql.objects.addresses import Address, Located, address_by_oid, address_of, locate
 from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
@@ -67,6 +68,7 @@ from shardforge.sql.stored.references import (
 )
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 
+_NEVER_REFERENCED: Final = frozenset({kinds.ATTRDEF, kinds.POLICY, kinds.REWRITE})
 _UNACCENT_TEMPLATE: Final = Address(kinds.SEARCH_TEMPLATE, TEMPLATES["unaccent"])
 
 
@@ -124,24 +126,33 @@ class Graph:
 
     def __init__(self, catalog: CatalogSnapshot) -> None:
         self._catalog = catalog
+        self._located: dict[Address, Located | None] = {}
         self._loaded: set[int] = set()
         self._searched: set[int] = set()
         self._incoming: defaultdict[Address, list[Edge]] = defaultdict(list)
         self._outgoing: defaultdict[Address, list[Edge]] = defaultdict(list)
 
+    def locate(self, address: Address) -> Located | None:
+        """As `addresses.locate`, but cached."""
+        if address not in self._located:
+            self._located[address] = locate(self._catalog, address)
+        return self._located[address]
+
     def requirements(self, address: Address) -> list[Edge]:
         """The edges from an object to the objects that it depends on."""
-        found = locate(self._catalog, address)
+        found = self.locate(address)
         owner = self._catalog.extensions.owner_of(address.oid) or self._extensions.get(address.oid)
         self._load((None if found is None else found.holder, owner))
         return self._outgoing[address]
 
     def dependents(self, address: Address) -> list[Edge]:
         """The edges to an object. For a relation, they include the edges to its columns."""
-        catalog, found = self._catalog, locate(self._catalog, address)
+        catalog, found = self._catalog, self.locate(address)
         holder, part = (None, None) if found is None else found[1:]
+        if address.catalog in _NEVER_REFERENCED or isinstance(part, Check):
+            return []
         self._load((holder, catalog.extensions.owner_of(address.oid)))
-        self._search(address.oid)
+        self._search(base_oid(address.oid))
         if isinstance(part, Index) and holder is not None and (part.unique or part.constraint):
             self._search(holder.id)  # foreign keys reference only the table
         elif isinstance(holder, Extension):
@@ -279,6 +290,7 @@ def _of_relation(catalog: CatalogSnapshot, relation: Table | View) -> Iterator[E
     own, oid = address_of(relation), relation.id
     if relation.type_oid:
         yield Edge(Address(kinds.TYPE, relation.type_oid), own, INTERNAL)
+    if relation.array_type_oid:
         yield Edge(Address(kinds.TYPE, relation.array_type_oid), Address(kinds.TYPE, relation.type_oid), INTERNAL)
     for column in fields_of(relation):
         if column.default is not None or column.generated is not None:

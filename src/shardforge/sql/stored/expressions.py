@@ -36,7 +36,7 @@ from shardforge.sql.catalog.expressions.form import (
     sql_of,
     unpacked,
 )
-from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import deparse_expression, parse_expression
 from shardforge.sql.stored.rules import all_of, reference
@@ -367,10 +367,3 @@ def as_declared(table: Table, part: IndexColumn) -> IndexColumn:
 def columns_read(table: Table, text: str) -> frozenset[int]:
     """As `columns_in`, but a whole-row reference counts as all columns."""
     return frozenset(column.id for column in fields_of(table)) if has_whole_row(text) else columns_in(table, text)
-
-
-def index_uses(table: Table, index: Index, column_id: int) -> bool:
-    """Whether an index has the column in its key, its INCLUDE list or its expressions."""
-    if column_id in index.include or any(p.column_id == column_id for p in index.columns):
-        return True
-    return any(column_id in columns_in(table, text) for text in index.texts)

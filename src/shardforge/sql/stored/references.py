@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, override
 
@@ -202,7 +203,7 @@ class _Collector(_Walk):
 
     @override
     def part[S: Struct](self, old: S) -> S:
-        if not (type(old) is d.Column and old.dropped):
+        if not (isinstance(old, d.Column) and old.dropped):
             for field, shape in _COLLECTED[type(old)]:
                 if value := getattr(old, field):
                     self._places.append((old, field))
@@ -212,7 +213,7 @@ class _Collector(_Walk):
 
     def bindings(self) -> Bindings | None:
         """The bindings of the definition whose field is being read."""
-        return next(getattr(part, "bindings") for part, _ in reversed(self._places) if hasattr(part, "bindings"))  # noqa: B009
+        return next(part.bindings for part, _ in reversed(self._places) if isinstance(part, d.View | Rule | d.Routine))
 
 
 Shape = Callable[[_Walk, Any], Any]
@@ -267,7 +268,8 @@ def _oid(kind: Kind, dependency: str) -> Shape:
     return lambda walk, oid: walk.oid(kind, oid, dependency)
 
 
-class _CopiedOnly(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _CopiedOnly:
     """A field that creates no dependency, and that `mentions` therefore does not read."""
 
     shape: Shape
@@ -412,15 +414,16 @@ def _storage(_: _Walk, number: object) -> object:
 
 # ---- the fields ----------------------------------------------------------------------------------
 
-_OWN, _PLACE = _CopiedOnly(_oid(Kind.OWN, INDIRECT)), _oid(Kind.PLACE, NORMAL)
+_OWN: Final[Shape] = _CopiedOnly(_oid(Kind.OWN, INDIRECT))
+_PLACE: Final = _oid(Kind.PLACE, NORMAL)
 _OWNER, _GRANT, _ROLE = _oid(Kind.OWNER, OWNER), _oid(Kind.GRANT, GRANTEE), _oid(Kind.ROLE, POLICY_ROLE)
 _USE, _IMPLIED, _FORMER = _oid(Kind.USE, NORMAL), _oid(Kind.USE, INDIRECT), _oid(Kind.FORMER, INDIRECT)
 _LINK, _BELONGS_TO, _CLONE_OF = _oid(Kind.LINK, INDIRECT), _oid(Kind.LINK, AUTO), _oid(Kind.LINK, PARTITION)
-_BACK_LINKS: Final = _CopiedOnly(_some(_LINK))
+_BACK_LINKS: Final[Shape] = _CopiedOnly(_some(_LINK))
 _PART: Final[Shape] = lambda walk, part: walk.part(part)  # noqa: E731
-_OBJECT: Final = {"id": _OWN, "schema_id": _PLACE, "owner": _OWNER}
-_SECURABLE: Final = _OBJECT | {"acl": _some(_PART)}
-_RELATION: Final = _SECURABLE | {
+_OBJECT: Final[dict[str, Shape]] = {"id": _OWN, "schema_id": _PLACE, "owner": _OWNER}
+_SECURABLE: Final[dict[str, Shape]] = _OBJECT | {"acl": _some(_PART)}
+_RELATION: Final[dict[str, Shape]] = _SECURABLE | {
     "type_oid": _OWN,
     "array_type_oid": _OWN,
     "columns": _every(_PART),
@@ -428,8 +431,8 @@ _RELATION: Final = _SECURABLE | {
     "triggers": _some(_PART),
     "rules": _some(_PART),
 }
-_KEY_COLUMN: Final = {"expression": _expression, "type_oid": _IMPLIED, "collation": _collation}
-_QUERY: Final = {
+_KEY_COLUMN: Final[dict[str, Shape]] = {"expression": _expression, "type_oid": _IMPLIED, "collation": _collation}
+_QUERY: Final[dict[str, Shape]] = {
     "depends_on": _every(_recorded),
     "depends_on_columns": _every(_column(Kind.NAMED, NORMAL)),
     "depends_on_types": _every(_recorded),

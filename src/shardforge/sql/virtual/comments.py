@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.kinds import (
     AUTHID,
+    CAST,
     CLASS,
     CONSTRAINT,
     DATABASE,
@@ -90,11 +91,13 @@ def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
 
 @kept_rows_of_each("pg_description", Divided.BY_ROUTINE)
 def routine_comments(ctx: VirtualContext, known: Known) -> Iterator[Record]:
-    """The comments of a routine, and of the operators that call it."""
+    """The comments of a routine, and of the operators and casts that call it."""
     if known.routine.id >= FIRST_USER_OID:
         yield from _described(known.routine.id, PROC, known.routine.comment)
     for operator in known.routine.operators:
         yield from _described(operator.oid, OPERATOR, operator.comment)
+    for cast in known.routine.casts:
+        yield from _described(cast.oid, CAST, cast.comment)
 
 
 @kept_rows_of_each("pg_description", Divided.BY_TYPE)

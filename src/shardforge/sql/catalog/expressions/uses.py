@@ -1,7 +1,7 @@
 """Finds the objects that stored expressions use, and the types that descriptors depend on.
 
-DDL uses these sets to track dependencies. They are read from an expression's bindings (the recorded targets of its
-names), or from the oids embedded in the text of a legacy expression.
+DDL uses these sets to lock what a definition uses. They are read from an expression's bindings (the recorded targets of
+its names), or from the oids embedded in the text of a legacy expression.
 """
 
 from __future__ import annotations
@@ -30,13 +30,12 @@ class _Used(NamedTuple):
     operators: frozenset[int]
     objects: frozenset[int]
     types: frozenset[int]
-    constants: frozenset[int]
 
 
-@lru_cache(maxsize=1 << 16)  # DROP calls this for every default
+@lru_cache(maxsize=1 << 16)  # DDL calls this for every expression of a table that it changes
 def _used(text: str) -> _Used:
     stored = unpacked(text)
-    relations, routines, operators, objects, types, constants = (set[int]() for _ in _Used._fields)
+    relations, routines, operators, objects, types = (set[int]() for _ in _Used._fields)
     for name in spelled_names(text) if stored is None else stored.bindings.names:
         constant = name.types[0] if name.sort is Sort.CONSTANT else 0
         types |= type_below(constant)
@@ -53,11 +52,9 @@ def _used(text: str) -> _Used:
             continue
         elif name.sort is Sort.COLLATION or constant in _NAMED_OBJECTS:
             objects.add(name.oid)
-        elif constant:
-            constants |= type_below(name.oid) or {name.oid}
-        else:
+        elif not constant:
             (operators if name.sort is Sort.OPERATOR else routines).add(name.oid)
-    sets = (relations, routines, operators, objects, types | objects, constants)
+    sets = (relations, routines, operators, objects, types | objects)
     return _Used._make(frozenset(some) if some else _NONE for some in sets)
 
 
@@ -94,12 +91,6 @@ def objects_named(text: str) -> frozenset[int]:
 def types_named(text: str) -> frozenset[int]:
     """`objects_named`, plus the user-defined types and the types and functions of extensions."""
     return _used(text).types
-
-
-def oids_named(text: str) -> frozenset[int]:
-    """All user-defined and extension objects that an expression depends on."""
-    used = _used(text)
-    return used.types | used.routines | used.operators | used.constants
 
 
 @lru_cache(maxsize=4096)

@@ -68,8 +68,8 @@ def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]])
     if isinstance(value, dict):
         return {key: _with_defaults(item, sought, used) for key, item in value.items()}
     changed = {}
-    for field in _fields_towards(value.__class__, sought):
-        old, declared = getattr(value, field.name), declaration_of(field)
+    for field, declared in _fields_towards(value.__class__, sought):
+        old = getattr(value, field.name)
         if declared is None or not sought(declared):
             changed[field.name] = _with_defaults(old, sought, used)
         elif old != (default := field.default if field.default_factory is NODEFAULT else field.default_factory()):
@@ -79,8 +79,8 @@ def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]])
 
 
 @cache
-def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
-    """The fields of a type that match, or that contain a nested field that matches."""
+def _fields_towards(kind: Any, sought: Sought) -> list[tuple[FieldInfo, Declared | None]]:
+    """The fields of a type that match, or that contain a nested field that matches, with their annotations."""
 
     def leads_there(part: Any) -> bool:
         if isinstance(part, Declared):
@@ -88,4 +88,4 @@ def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
         return bool(_fields_towards(part, sought)) or any(map(leads_there, _parts(part)))
 
     is_struct = isinstance(kind, type) and issubclass(kind, Struct)
-    return [field for field in fields(kind) if leads_there(field.type)] if is_struct else []
+    return [(field, declaration_of(field)) for field in fields(kind) if leads_there(field.type)] if is_struct else []

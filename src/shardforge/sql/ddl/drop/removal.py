@@ -53,7 +53,7 @@ async def drop_objects(
         searched = ddl.catalog
         if (notice := search.report(cascade=cascade)) is not None:
             ddl.notice(notice[0], detail=notice[1])
-        targets = _located(ddl, search.addresses, kept)
+        targets = [found for found in search.stored if found.address not in kept]
         locked: set[int] = set()
         for found in reversed(targets):
             if found.is_holder or found.holder.id not in locked:
@@ -111,7 +111,7 @@ async def _remove(ddl: Ddl, targets: list[Located]) -> None:
     check_no_slots(gone.values())
     # A row type, an array type or a view's rule is implied by its holder, and needs no removal of its own.
     parts = [found for found in targets if found.part is not found.holder and found.holder.id not in gone]
-    indexes = {found.part.id: found.holder.id for found in parts if isinstance(found.part, Index)}
+    indexes: dict[int, int] = {found.part.id: found.holder.id for found in parts if isinstance(found.part, Index)}
     columns = [found for found in parts if found.address != found.address.whole]
     attributes = [found for found in columns if isinstance(found.holder, CompositeType)]
     simple = [found for found in parts if found.address == found.address.whole and not isinstance(found.part, Index)]
@@ -155,7 +155,7 @@ async def _apply(ddl: Ddl, gone: Sequence[Descriptor], parts: list[Located]) -> 
         await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # exclude concurrent DDL
     changed: dict[int, Any] = {}
     for found in parts:
-        holder = changed.get(found.holder.id) or ddl.current(ddl.change(found.holder))
+        holder: Any = changed.get(found.holder.id) or ddl.current(ddl.change(found.holder))
         changed[found.holder.id] = without_part(found._replace(holder=holder))
     _unlink(ddl, changed, tables, keys)
     for relation in gone:

@@ -1,4 +1,4 @@
-"""Implements the extension changes that need no script: ADD, DROP, SET SCHEMA, COMMENT and dumped tables.
+"""Implements the extension changes that need no script: ADD, DROP, SET SCHEMA and dumped tables.
 
 Source: PostgreSQL 15, ALTER EXTENSION and section 38.17.3.
 """
@@ -8,31 +8,21 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, UserType, View
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import StoredRelation
-from shardforge.sql.catalog.routine_parts import Cast, Operator
+from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import describe_member, locked_members
 from shardforge.sql.ddl.extensions.installing import altered_extension
+from shardforge.sql.ddl.objects.conflicts import check_available
 from shardforge.sql.ddl.objects.lookup import find_object, lock_holder, relocated, require_owner
 from shardforge.sql.ddl.privileges import ownership
-from shardforge.sql.ddl.usertypes.common import is_taken
 from shardforge.sql.extensions import members
-from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.extensions.members import Described, Member, oid_of
 from shardforge.sql.objects.addresses import address_of, locate
 from shardforge.sql.objects.identities import describe
-
-
-async def comment_on_extension(ddl: Ddl, name: str, text: str | None) -> None:
-    """COMMENT ON EXTENSION."""
-    if name == PLPGSQL:
-        ddl.notice("the comment on extension plpgsql cannot be changed")
-    else:
-        await ddl.put(replace(await altered_extension(ddl, name, TableLockMode.SHARE_UPDATE_EXCLUSIVE), comment=text))
 
 
 async def include_in_dumps(ddl: Ddl, oid: int, condition: str) -> None:
@@ -109,7 +99,7 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
         if member.schema_id != old.id:
             detail = f'{describe_member(ddl, member)} is not in the extension\'s schema "{old.name}"'
             raise QueryError(f'extension "{name}" does not support SET SCHEMA', "0A000", detail=detail)
-        _check_free(ddl, member, schema)
+        check_available(ddl, relocated(ddl, address_of(member)), member.name, schema)
         if isinstance(member, Table):
             moved.update((one.id, one) for one in ddl.catalog.sequences_of(member))
     described = [one for one in moved.values() if isinstance(one, Described)]
@@ -137,17 +127,3 @@ def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
         if name in other.no_relocate and name in other.requires:
             message = f'cannot SET SCHEMA of extension "{name}" because other extensions prevent it'
             raise QueryError(message, "0A000", detail=f'Extension "{other.name}" names it in no_relocate.')
-
-
-def _check_free(ddl: Ddl, member: Member, schema: Schema) -> None:
-    """Reject the name conflicts that `Ddl.apply` does not detect."""
-    if isinstance(member, StoredRelation):
-        if ddl.catalog.relation_in(schema, member.name) is not None:
-            raise QueryError(f'relation "{member.name}" already exists in schema "{schema.name}"', "42P07")
-        ddl.ensure_no_type(schema, member.name)
-    elif isinstance(member, UserType) and is_taken(ddl, schema, member.name):
-        raise QueryError(f'type "{member.name}" already exists in schema "{schema.name}"', "42710")
-    elif isinstance(member, Operator):
-        for _, other in ddl.catalog.routines.operators(member.name):
-            if (other.schema_id, other.left, other.right) == (schema.id, member.left, member.right):
-                raise QueryError(f'operator {member.name} already exists in schema "{schema.name}"', "42723")

@@ -5,14 +5,31 @@ Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (get_object_address, 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog import kinds
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Domain, Routine, Table, UserType, View, fields_of
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    Domain,
+    Routine,
+    Sequence,
+    Table,
+    UserType,
+    View,
+    fields_of,
+)
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import BY_SYNTAX, Descriptor, ObjectKind, Relation, StoredRelation, word_of
+from shardforge.sql.catalog.kinds import (
+    BY_STRUCT,
+    BY_SYNTAX,
+    Descriptor,
+    IndexRelation,
+    ObjectKind,
+    Relation,
+    StoredRelation,
+)
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.routine_parts import Cast, Operator
@@ -21,11 +38,15 @@ from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.extensions.installing import find_extension
 from shardforge.sql.ddl.names import (
     database_named,
+    find,
     find_dotted,
     is_of_kind,
+    range_name,
     refuse_kind,
+    shown,
     sql_words,
     strings,
+    system_catalog,
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.functions import altered_routine
@@ -37,6 +58,20 @@ from shardforge.sql.objects.edits import next_version, with_fields
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.not_nulls import not_null_named
 from shardforge.sql.types.registry import type_by_oid
+
+ALTERED_KINDS: Final[dict[str, tuple[type, ...]]] = {
+    "OBJECT_TABLE": (
+        Table,
+        View,
+        Sequence,
+        IndexRelation,
+    ),  # PostgreSQL lets ALTER TABLE name any of them
+    "OBJECT_VIEW": (View,),
+    "OBJECT_MATVIEW": (Table,),
+    "OBJECT_SEQUENCE": (Sequence,),
+    "OBJECT_FOREIGN_TABLE": (),  # foreign tables cannot exist, but IF EXISTS may name one
+    "OBJECT_INDEX": (IndexRelation, Table, View, Sequence),
+}
 
 
 def name_parts(target: Node) -> list[str]:
@@ -52,7 +87,7 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
     """Resolve a name as COMMENT writes it. Raises: the kind's error for a missing object; 42809; 0A000."""
     kind = BY_SYNTAX[syntax]
     if kind.struct is None:
-        raise unsupported(f"this command for {sql_words(syntax)}")
+        raise unsupported(f"changing objects of the kind {sql_words(syntax)}")
     match kind.catalog:
         case kinds.PROC:
             return address_of(altered_routine(ddl, target["ObjectWithArgs"], syntax))
@@ -88,6 +123,20 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
     return address_of(object_named(ddl.catalog, struct, names, ddl.search_path))
 
 
+def find_altered(ddl: Ddl, node: Node, kind: str) -> StoredRelation | IndexRelation | None:
+    """Resolve the target relation of an ALTER. With IF EXISTS, a missing one yields a notice and None."""
+    found = find(ddl, node["relation"])
+    if found is None:
+        text = f'relation "{shown(*range_name(ddl, node["relation"]))}" does not exist'
+        ddl.skip_missing(text, "42P01", missing_ok=bool(node.get("missing_ok")))
+        return None
+    if not isinstance(found, (Table, View, Sequence, IndexRelation)):
+        raise system_catalog(found)
+    if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
+        raise refuse_kind(found, BY_SYNTAX[kind].word)
+    return found
+
+
 def _type(ddl: Ddl, target: Node, *, is_domain: bool) -> Address:
     names = name_parts(target)
     require_type(ddl, names)
@@ -117,18 +166,25 @@ def find_part(ddl: Ddl, kind: ObjectKind, relation: Relation, name: str) -> Addr
             if column.name == name:
                 return column_address(relation, column)
         raise QueryError(f'column "{name}" of relation "{relation.name}" does not exist', "42703")
-    parts = {part.name: address_of(part) for part in getattr(relation, kind.field, ())}
-    if kind.catalog == kinds.REWRITE and (isinstance(relation, View) or getattr(relation, "query", None)):
-        parts["_RETURN"] = Address(kinds.REWRITE, rewrite_oid(relation.id))
-    elif kind.catalog == kinds.CONSTRAINT and isinstance(relation, Table):
-        parts |= {check.name: address_of(check) for check in relation.checks}
-        parts |= {one.name: Address(kinds.CONSTRAINT, one.constraint_oid) for one in relation.indexes if one.constraint}
-        if (not_null := not_null_named(ddl.catalog, relation, name)) is not None:
-            parts.setdefault(name, Address(kinds.CONSTRAINT, relation.id, not_null.column.id))
+    parts = parts_by_name(kind, relation)
+    is_constraint = kind.catalog == kinds.CONSTRAINT and name not in parts
+    if is_constraint and isinstance(relation, Table) and (not_null := not_null_named(ddl.catalog, relation, name)):
+        return Address(kinds.CONSTRAINT, relation.id, not_null.column.id)
     if name not in parts:
         word = "relation" if kind.catalog == kinds.REWRITE else "table"
         raise QueryError(f'{kind.word} "{name}" for {word} "{relation.name}" does not exist', "42704")
     return parts[name]
+
+
+def parts_by_name(kind: ObjectKind, relation: Relation) -> dict[str, Address]:
+    """A relation's triggers, policies, rules or constraints. NOT NULL constraints are not included."""
+    parts = {part.name: address_of(part) for part in getattr(relation, kind.field, ())}
+    if kind.catalog == kinds.REWRITE and getattr(relation, "query", None):
+        parts["_RETURN"] = Address(kinds.REWRITE, rewrite_oid(relation.id))
+    elif kind.catalog == kinds.CONSTRAINT and isinstance(relation, Table):
+        parts |= {check.name: address_of(check) for check in relation.checks}
+        parts |= {one.name: Address(kinds.CONSTRAINT, one.constraint_oid) for one in relation.indexes if one.constraint}
+    return parts
 
 
 def require_owner(
@@ -153,8 +209,9 @@ def require_owner(
         ):
             return
         name = part.name if target is None or isinstance(part, Index) else ".".join(name_parts(target))
-        raise QueryError(f"must be owner of {BY_SYNTAX[syntax].word if syntax else word_of(part)} {name}", "42501")
-    elif part is not holder and isinstance(holder, Table | View):
+        kind = BY_SYNTAX[syntax] if syntax else BY_STRUCT[type(part)]
+        raise QueryError(f"must be owner of {kind.word} {name}", "42501")
+    elif syntax and part is not holder and isinstance(holder, Table | View):
         if not access.owns(holder):
             raise QueryError(f"must be owner of relation {holder.name}", "42501")
     elif dropping:
@@ -181,17 +238,17 @@ def relocated(ddl: Ddl, address: Address) -> Located:
     return found
 
 
-async def change_fields(ddl: Ddl, found: Located, **fields: Any) -> None:
-    """Store an object with new values in some fields. Raises: 42501."""
-    changed = next_version(with_fields(found, **fields))
-    if not isinstance(found.part, Operator | Cast):
-        await ddl.put(changed)
+async def change_fields(ddl: Ddl, found: Located, /, *others: Located, **fields: Any) -> None:
+    """Store objects with new values in some fields. Each has a different holder. Raises: 42501."""
+    changed = [next_version(with_fields(one, **fields)) for one in (found, *others)]
+    access = ddl.ctx.access
+    if access is None or not isinstance(found.part, Operator):
+        await ddl.put(*changed)
         return
-    # The function that stores it may have another owner, so `Ddl.apply` cannot check the privileges.
-    require_owner(ddl, found)
-    if ddl.ctx.access is not None and "owner" in fields:
-        ownership.check_new_owner(ddl.ctx.access, fields["owner"], found.part.schema_id)
-    if ddl.ctx.access is not None and "schema_id" in fields:
-        ownership.check_place(ddl.ctx.access, ddl.catalog, fields["schema_id"])
+    # The function that stores an operator may have another owner, so `Ddl.apply` cannot check the privileges.
+    if "owner" in fields:
+        ownership.check_new_owner(access, fields["owner"], found.part.schema_id)
+    if "schema_id" in fields:
+        ownership.check_place(access, ddl.catalog, fields["schema_id"])
     with ddl.permitted():
-        await ddl.put(changed)
+        await ddl.put(*changed)

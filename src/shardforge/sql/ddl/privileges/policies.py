@@ -14,10 +14,9 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Policy, Table, View
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, find_table, split_name
+from shardforge.sql.ddl.names import checked_name, find_table
 from shardforge.sql.ddl.views.query import stored_query
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
@@ -71,23 +70,6 @@ async def alter_policy(ddl: Ddl, node: Node) -> str:
     )
     await _replace(ddl, table, old, new)
     return "ALTER POLICY"
-
-
-async def rename_policy(ddl: Ddl, node: Node, name: str) -> None:
-    """ALTER POLICY ... RENAME TO."""
-    table = await _locked(ddl, node["relation"])
-    old = _named(table, node["subname"])
-    if any(policy.name == name for policy in table.policies):
-        raise QueryError(f'policy "{name}" for table "{table.name}" already exists', "42710")
-    await _replace(ddl, table, old, replace(old, name=name))
-
-
-async def comment_on_policy(ddl: Ddl, names: list[str], text: str | None) -> None:
-    """COMMENT ON POLICY."""
-    table = ddl.catalog.table(*split_name(ddl, names[:-1]), ddl.search_path)
-    table = await ddl.lock(table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    old = _named(table, names[-1])
-    await _replace(ddl, table, old, replace(old, comment=text))
 
 
 async def switch_row_security(ddl: Ddl, table: Table, command: Node) -> Table:

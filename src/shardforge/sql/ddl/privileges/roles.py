@@ -213,12 +213,3 @@ def _refuse_beside_stored_acls(ddl: Ddl) -> None:
 def _stored_types(found: object) -> set[int]:
     columns = found.columns if isinstance(found, Table | CompositeType) else ()
     return {innermost(column.type_oid) for column in columns if not column.dropped} & {oids.ACLITEM}
-
-
-async def comment_on_role(ddl: Ddl, name: str, text: str | None) -> None:
-    """COMMENT ON ROLE. Raises: 42501."""
-    role = ddl.role({"rolename": name})
-    if ddl.ctx.access is not None and role.superuser:
-        raise QueryError("must be superuser", "42501")
-    check_manager(ddl, role, "comment on", "must have CREATEROLE privilege")
-    await ddl.put(replace(role, comment=text))

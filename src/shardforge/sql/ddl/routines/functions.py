@@ -284,7 +284,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
 
 async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
     """Store a new routine or replace an existing one. Raises: 42723, 42P13, 42809, 0A000."""
-    old = _same(ddl, routine)
+    old = with_same_signature(ddl, routine)
     if old is not None:
         if [p.declared for p in inputs(old)] != [p.declared for p in inputs(routine)]:
             raise unsupported(
@@ -323,7 +323,7 @@ def _check_python(ddl: Ddl, result: int) -> None:
         raise unsupported(f"a trigger function in LANGUAGE {PYTHON}")
 
 
-def _same(ddl: Ddl, routine: Routine) -> Routine | None:
+def with_same_signature(ddl: Ddl, routine: Routine) -> Routine | None:
     """Find the routine with the same schema, name and argument types. Domains count as their base types."""
     types = [p.type_oid for p in inputs(routine)]
     for known in ddl.catalog.routines.named(routine.name):
@@ -435,40 +435,6 @@ def shipped_functions(ddl: Ddl, target: Node) -> list[pgdata.ProcRow]:
 
 
 # ---- ALTER ---------------------------------------------------------------------------------------
-
-
-async def _move(ddl: Ddl, old: Routine, new: Routine) -> None:
-    if _same(ddl, new) not in (None, old):
-        schema = ddl.catalog.schema_by_id(new.schema_id)
-        types = ", ".join(format_type(p.type_oid) for p in inputs(new))
-        place = "" if schema is None else f' in schema "{schema.name}"'
-        raise QueryError(f"function {new.name}({types}) already exists{place}", "42723")
-    await ddl.put(replace(new, version=old.version + 1))
-
-
-async def rename_routine(ddl: Ddl, target: Node, kind: str, name: str) -> None:
-    """ALTER FUNCTION ... RENAME TO."""
-    old = altered_routine(ddl, target, kind)
-    await _move(ddl, old, replace(old, name=name))
-
-
-async def move_routine(ddl: Ddl, target: Node, kind: str, schema_name: str) -> None:
-    """ALTER FUNCTION ... SET SCHEMA."""
-    old = altered_routine(ddl, target, kind)
-    schema = await schema_or_temporary(ddl, schema_name, old.name)
-    if schema.id != old.schema_id:
-        await _move(ddl, old, replace(old, schema_id=schema.id))
-
-
-async def own_routine(ddl: Ddl, target: Node, kind: str, owner: int) -> None:
-    """ALTER FUNCTION ... OWNER TO."""
-    old = altered_routine(ddl, target, kind)
-    await ddl.revise(old, owner=owner)
-
-
-async def comment_on_routine(ddl: Ddl, target: Node, kind: str, text: str | None) -> None:
-    """COMMENT ON FUNCTION."""
-    await ddl.put(replace(altered_routine(ddl, target, kind), comment=text))
 
 
 async def alter_routine(ddl: Ddl, node: Node) -> str:

@@ -1,4 +1,4 @@
-"""Implements CREATE, ALTER and DROP OPERATOR.
+"""Implements CREATE OPERATOR and ALTER OPERATOR ... SET, and finds operators by name.
 
 An operator is an alias for a function. It has no descriptor of its own and is stored in that function's descriptor. A
 built-in function gets a descriptor for this purpose (`carrier`).
@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.coercion import can_coerce_all
@@ -19,7 +17,7 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known, inputs
-from shardforge.sql.catalog.snapshot import PG_CATALOG, PG_TOAST, real_schema_name
+from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import shown, split_name, sql_words, strings
 from shardforge.sql.ddl.privileges import ownership
@@ -86,7 +84,8 @@ async def define(ddl: Ddl, node: Node) -> str:
     if any(o.schema_id == schema.id and (o.left, o.right) == (left, right) for _, o in _named(ddl, name)):
         raise QueryError(f"operator {name} already exists", "42723")
     made = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
-    await _put(ddl, routine, [*routine.operators, made])
+    with ddl.permitted():  # an operator is stored with its function, which another role may own
+        await ddl.revise(routine, operators=(*routine.operators, made))
     return "CREATE OPERATOR"
 
 
@@ -150,13 +149,6 @@ def find_operator(ddl: Ddl, target: Node) -> Operator:
     raise QueryError(f"operator does not exist: {' '.join(filter(None, sides))}", "42883")
 
 
-def altered_operator(ddl: Ddl, target: Node) -> tuple[Known, Operator]:
-    """Resolve an operator and its function, and check that the user owns the operator. Raises: 42883, 42501."""
-    operator = find_operator(ddl, target)
-    _require_owner(ddl, operator)
-    return next(pair for pair in _named(ddl, operator.name) if pair[1] is operator)
-
-
 async def alter_operator(ddl: Ddl, node: Node) -> str:
     """Execute ALTER OPERATOR ... SET. The attributes are hints for PostgreSQL's planner, so they are only validated."""
     hints = ("commutator", "negator", "hashes", "merges")
@@ -167,57 +159,10 @@ async def alter_operator(ddl: Ddl, node: Node) -> str:
             is_known = name in (*hints, "leftarg", "rightarg", "procedure", "function")
             problem = "cannot be changed" if is_known else "not recognized"
             raise QueryError(f'operator attribute "{name}" {problem}', "42601")
-    altered_operator(ddl, node["opername"])
+    operator = find_operator(ddl, node["opername"])
+    if ddl.ctx.access is not None and operator.owner not in ddl.ctx.access.roles:
+        raise QueryError(f"must be owner of operator {operator.name}", "42501")
     for name, types in _ESTIMATORS.items():
         if (function := given.get(name)) is not None:
             _function(ddl, option_names(function), types)
     return "ALTER OPERATOR"
-
-
-async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
-    """ALTER OPERATOR ... OWNER TO."""
-    known, operator = altered_operator(ddl, target)
-    if ddl.ctx.access is not None:
-        ownership.check_new_owner(ddl.ctx.access, owner, operator.schema_id)
-    await _put(ddl, known.routine, [replace(o, owner=owner) if o is operator else o for o in known.routine.operators])
-
-
-async def move_operator(ddl: Ddl, target: Node, schema_name: str) -> None:
-    """Execute ALTER OPERATOR ... SET SCHEMA. Raises: 23505 for a name conflict, as PostgreSQL does."""
-    known, operator = altered_operator(ddl, target)
-    schema, old = (
-        ddl.catalog.schema_for_lookup(schema_name, ddl.search_path),
-        ddl.catalog.schema_by_id(operator.schema_id),
-    )
-    if schema.id == operator.schema_id:
-        return
-    if schema.temporary_session or (old is not None and old.temporary_session):
-        raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
-    if schema.id == PG_TOAST:
-        raise QueryError("cannot move objects into or out of TOAST schema", "0A000")
-    if ddl.ctx.access is not None:
-        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
-    await ddl.keep([("schema", schema.id)])
-    sources = pgdata.CORE if schema.id == PG_CATALOG else ddl.catalog.sources((schema.name,)) - pgdata.CORE
-    taken = [(row.oprleft, row.oprright) for row in pgdata.operators_named(operator.name, sources)]
-    taken += [(other.left, other.right) for _, other in _named(ddl, operator.name) if other.schema_id == schema.id]
-    if (operator.left, operator.right) in taken:
-        raise QueryError(f'operator {operator.name} already exists in schema "{schema.name}"', "23505")
-    moved = replace(operator, schema_id=schema.id)
-    await _put(ddl, known.routine, [moved if one is operator else one for one in known.routine.operators])
-
-
-async def comment_on_operator(ddl: Ddl, target: Node, text: str | None) -> None:
-    """COMMENT ON OPERATOR."""
-    known, operator = altered_operator(ddl, target)
-    await _put(ddl, known.routine, [replace(o, comment=text) if o is operator else o for o in known.routine.operators])
-
-
-def _require_owner(ddl: Ddl, operator: Operator) -> None:
-    if ddl.ctx.access is not None and operator.owner not in ddl.ctx.access.roles:
-        raise QueryError(f"must be owner of operator {operator.name}", "42501")
-
-
-async def _put(ddl: Ddl, routine: Routine, operators: list[Operator]) -> None:
-    with ddl.permitted():  # an operator is stored with its function, which another role may own
-        await ddl.revise(routine, operators=tuple(operators))

@@ -300,17 +300,6 @@ async def _rename(ddl: Ddl, table: Table | View, old: Trigger, name: str) -> Non
                 await _rename(ddl, locked, _named(locked, trigger.name), name)
 
 
-async def comment_on_trigger(ddl: Ddl, names: list[str], text: str | None) -> None:
-    """COMMENT ON TRIGGER."""
-    schema, relation = split_name(ddl, names[:-1])
-    found = ddl.catalog.relation(schema, relation, ddl.search_path)
-    if not isinstance(found, View):
-        found = ddl.catalog.table(schema, relation, ddl.search_path)
-    table = await ddl.lock(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    old = _named(table, names[-1])
-    await _put(ddl, table, [replace(t, comment=text) if t is old else t for t in table.triggers])
-
-
 ENABLED: Final = {
     "AT_EnableTrig": "O",
     "AT_EnableAlwaysTrig": "A",

@@ -10,7 +10,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATController and its pa
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,11 +20,12 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.alter_object import ALTERED_KINDS, find_altered
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.names import find, range_var, refuse_kind, sql_words
+from shardforge.sql.ddl.objects.commands import change_owner
+from shardforge.sql.ddl.objects.lookup import ALTERED_KINDS, find_altered
 from shardforge.sql.ddl.privileges.policies import SWITCHES, switch_row_security
 from shardforge.sql.ddl.routines.triggers import ENABLED, enable_triggers
 from shardforge.sql.ddl.tables import alter_columns as columns
@@ -51,6 +52,7 @@ from shardforge.sql.ddl.usertypes.composite_types import alter_composite
 from shardforge.sql.ddl.views.options import alter_view_options
 from shardforge.sql.ddl.views.rules import ENABLED as RULES_ENABLED
 from shardforge.sql.ddl.views.rules import enable_rule
+from shardforge.sql.objects.addresses import address_of
 
 _TYPE_PASS: Final = 1
 Command = Callable[[Ddl, Table, Node], Awaitable[Table]]
@@ -199,7 +201,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
             if command is retyped[0]:
                 table = await alter_types(ddl, table, retyped)
         elif command["subtype"] == "AT_ChangeOwner":
-            table = await _change_owner(ddl, table, command)
+            await change_owner(ddl, address_of(table), ddl.role(command["newowner"]))
+            table = ddl.existing_table(table.id)
         else:
             table = await _COMMANDS[command["subtype"]][1](ddl, table, command)
         if table.policies or table.rules:  # policies and rules track column names, so reload the descriptor
@@ -286,24 +289,15 @@ def _action(subtype: str) -> str:
     return _ACTIONS.get(subtype) or words.strip().upper()
 
 
-async def _change_owner(ddl: Ddl, table: Table, command: Node) -> Table:
-    owner = ddl.role(command["newowner"]).id
-    owned = [replace(s, owner=owner, version=s.version + 1) for s in ddl.catalog.sequences_of(table)]
-    changed = replace(table, owner=owner, version=table.version + 1)
-    await ddl.put(changed, *owned)
-    return changed
-
-
 async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, commands: list[Node]) -> None:
     for command in commands:
         subtype = command["subtype"]
-        if isinstance(found, IndexRelation) and subtype == "AT_AttachPartition":
+        if subtype == "AT_ChangeOwner":
+            await change_owner(ddl, address_of(found), ddl.role(command["newowner"]))
+        elif isinstance(found, IndexRelation) and subtype == "AT_AttachPartition":
             await attach_index(ddl, found, command)
         elif isinstance(found, IndexRelation):
             await _alter_index(ddl, found, command)
-        elif subtype == "AT_ChangeOwner":
-            relation: Any = await ddl.lock_exclusively(found)
-            await ddl.revise(relation, owner=ddl.role(command["newowner"]).id)
         elif isinstance(found, Sequence) and subtype in ("AT_SetLogged", "AT_SetUnLogged"):
             await options.set_sequence_logged(ddl, found, unlogged=subtype == "AT_SetUnLogged")
         elif isinstance(found, View) and subtype == "AT_ColumnDefault":

@@ -1,4 +1,4 @@
-"""Implements what all user-defined types share: name lookup, RENAME, SET SCHEMA, OWNER TO and COMMENT.
+"""Resolves the names of user-defined types, and finds the row types that contain a type.
 
 Source: PostgreSQL 15, src/backend/commands/typecmds.c.
 """
@@ -22,7 +22,6 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
@@ -146,45 +145,3 @@ def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
         types = more - found
         found |= more
     return found
-
-
-async def rename_type[Kind: (Enum, Domain, RangeType, CompositeType)](
-    ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind] | None = None
-) -> None:
-    """ALTER TYPE or DOMAIN ... RENAME TO."""
-    found: UserType = await altered_type(ddl, names, kind)
-    schema = ddl.catalog.schema_by_id(found.schema_id)
-    assert schema is not None, "a type's schema exists while the type does"
-    _ensure_free(ddl, schema, name)
-    await ddl.revise(found, name=name)
-
-
-async def move_type[Kind: (Enum, Domain, RangeType, CompositeType)](
-    ddl: Ddl, names: Sequence[str], schema_name: str, kind: type[Kind] | None = None
-) -> None:
-    """ALTER TYPE or DOMAIN ... SET SCHEMA."""
-    found: UserType = await altered_type(ddl, names, kind)
-    schema = ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
-    if schema.id == found.schema_id:
-        return
-    if schema.temporary_session or schema.name in SYSTEM_SCHEMAS:
-        raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
-    if is_taken(ddl, schema, found.name):
-        raise QueryError(f'type "{found.name}" already exists in schema "{schema.name}"', "42710")
-    await ddl.revise(found, schema_id=schema.id)
-
-
-async def own_type[Kind: (Enum, Domain, RangeType, CompositeType)](
-    ddl: Ddl, names: Sequence[str], owner: int, kind: type[Kind] | None = None
-) -> None:
-    """ALTER TYPE or DOMAIN ... OWNER TO."""
-    found: UserType = await altered_type(ddl, names, kind)
-    await ddl.revise(found, owner=owner)
-
-
-async def comment_on_type[Kind: (Enum, Domain, RangeType, CompositeType)](
-    ddl: Ddl, names: Sequence[str], text: str | None, kind: type[Kind] | None = None
-) -> None:
-    """COMMENT ON TYPE or DOMAIN."""
-    found: UserType = await altered_type(ddl, names, kind)
-    await ddl.revise(found, comment=text)

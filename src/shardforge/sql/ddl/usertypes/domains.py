@@ -174,26 +174,6 @@ def _without(ddl: Ddl, domain: Domain, node: Node) -> Domain:
     return replace(domain, checks=tuple(c for c in domain.checks if c is not gone), constraint_comments=comments)
 
 
-async def rename_domain_constraint(ddl: Ddl, names: list[str], old: str, new: str) -> None:
-    """ALTER DOMAIN ... RENAME CONSTRAINT."""
-    domain = await altered_type(ddl, names, Domain)
-    renamed = _check_named(domain, old)
-    if any(check.name == new for check in domain.checks):
-        raise QueryError(f'constraint "{new}" for domain {domain.name} already exists', "42710")
-    checks = tuple(replace(c, name=new) if c is renamed else c for c in domain.checks)
-    await ddl.revise(domain, checks=checks)
-
-
-async def comment_on_domain_constraint(ddl: Ddl, names: list[str], name: str, text: str | None) -> None:
-    """COMMENT ON CONSTRAINT ... ON DOMAIN."""
-    domain = await altered_type(ddl, names, Domain)
-    oid = _check_named(domain, name).oid
-    comments = {key: value for key, value in domain.constraint_comments.items() if key != oid}
-    if text is not None:
-        comments[oid] = text
-    await ddl.revise(domain, constraint_comments=comments)
-
-
 # ---- validating existing rows --------------------------------------------------------------------
 
 

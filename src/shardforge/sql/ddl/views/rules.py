@@ -18,7 +18,6 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import (
     checked_name,
     find_user_relation,
-    split_name,
 )
 from shardforge.sql.ddl.views.rule_texts import with_texts
 
@@ -88,7 +87,7 @@ async def _put(ddl: Ddl, relation: Relation, rules: Sequence[Rule]) -> None:
     await ddl.revise(relation, rules=tuple(rules))
 
 
-# ---- ALTER, DROP and COMMENT ---------------------------------------------------------------------
+# ---- ENABLE and DISABLE --------------------------------------------------------------------------
 
 
 def _named(relation: Relation, name: str) -> Rule:
@@ -100,29 +99,6 @@ def _named(relation: Relation, name: str) -> Rule:
 
 async def _change(ddl: Ddl, relation: Relation, old: Rule, new: Rule) -> None:
     await _put(ddl, relation, [new if rule is old else rule for rule in relation.rules])
-
-
-async def rename_rule(ddl: Ddl, node: Node, name: str) -> None:
-    """ALTER RULE ... RENAME TO."""
-    relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
-    is_view = isinstance(relation, View)
-    if is_view and node["subname"] == _OF_VIEW:
-        raise QueryError("renaming an ON SELECT rule is not allowed", "42P17")
-    old = _named(relation, node["subname"])
-    if (is_view and name == _OF_VIEW) or any(rule.name == name for rule in relation.rules):
-        raise QueryError(f'rule "{name}" for relation "{relation.name}" already exists', "42710")
-    await _change(ddl, relation, old, replace(old, name=name))
-
-
-async def comment_on_rule(ddl: Ddl, names: list[str], text: str | None) -> None:
-    """COMMENT ON RULE."""
-    schema, name = split_name(ddl, names[:-1])
-    found = ddl.catalog.relation(schema, name, ddl.search_path)
-    if not isinstance(found, Table | View):
-        raise QueryError(f'relation "{".".join(names[:-1])}" does not exist', "42P01")
-    relation = await ddl.lock_exclusively(found)
-    old = _named(relation, names[-1])
-    await _change(ddl, relation, old, replace(old, comment=text))
 
 
 async def enable_rule(ddl: Ddl, table: Table, command: Node) -> Table:
