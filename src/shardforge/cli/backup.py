@@ -353,7 +353,7 @@ def restore(
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
-    """Restore a backup, either in full into an empty cluster, or one database or table into a running cluster.
+    """Restore a whole backup into an empty cluster, or restore one database or table into a running cluster.
 
     The restored data becomes visible only when all of it is loaded. To resume an interrupted restore, run the command
     again.

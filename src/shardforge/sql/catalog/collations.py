@@ -184,7 +184,7 @@ def check_extension(name: str, database: Database) -> None:
         hint = (
             "Create the database with LC_CTYPE 'C.UTF-8' (builtin provider: BUILTIN_LOCALE), which has the same order."
         )
-        raise unsupported('extension "citext" in a database with the letters of the locale C', hint=hint)
+        raise unsupported('extension "citext" in a database whose locale is C', hint=hint)
 
 
 def collatable(type_oid: int) -> bool:

@@ -163,11 +163,11 @@ class Scalars:
         known = self.constant(array)
         if known is not None and known.value is not None and element_of(known.type):
             if len(known.value.elements) > LIST_MAX:
-                raise UnfitError("a list of so many values")
+                raise UnfitError("a list with too many values")
             items = [literal(one, element_of(known.type)) for some in parts(known.value.elements) for one in some]
         elif isinstance(array, tree.ArrayExpr) and not array.nested:
             if len(array.elements) > LIST_MAX:
-                raise UnfitError("a list of so many values")
+                raise UnfitError("a list with too many values")
             items = [self.compared(element) for element in array.elements]
         else:
             raise UnfitError("an array")

@@ -353,8 +353,8 @@ class Renewer:
     def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float, *, anywhere: bool) -> bool:
         """Whether a load or a series of index builds is in progress, so that sampling should wait.
 
-        With `anywhere`, index builds on other tables count too, because a migration script often goes on to add more
-        indexes to this table.
+        With `anywhere`, index builds on other tables count too, because a migration script often adds more indexes
+        to this table afterwards.
         """
         before, watch.seen = watch.seen, (tally.count, table.version)
         if watch.due_since is None:
