@@ -54,6 +54,9 @@ class LibpqUpstreams:
         chosen = _DEFAULTS | {"fallback_application_name": application} | await _parameters(connection)
         import psycopg.conninfo
 
+        from shardforge.config import libpq
+
+        chosen |= libpq.restriction("", is_foreign=True, **chosen)
         try:
             files = await read_side_file("the files of a subscription", partial(LibpqFiles, chosen))
         except StorageError as error:

@@ -1,4 +1,4 @@
-"""Opens PostgreSQL connections for the CLI and the client, refusing cleartext password authentication.
+"""Refuses cleartext password authentication on the PostgreSQL connections of commands and subscriptions.
 
 By default libpq sends the cleartext password to any server that requests it. Source: PostgreSQL 16, section 34.1.2
 (require_auth).

@@ -17,6 +17,7 @@ from typer.testing import CliRunner
 
 import shardforge
 from shardforge.adapters.tracing import _exporter
+from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.backup.destination import StoredDestination
 from shardforge.cli.main import app
 from shardforge.client import connect_async
@@ -78,6 +79,16 @@ def test_a_false_node_cannot_ask_for_the_password(way, request_, tmp_path, monke
 def test_the_source_of_a_move_may_use_md5_or_what_the_user_requires(request_, more, is_answered):
     with asking(request_) as (port, answers), pytest.raises(DatabaseError):
         servers.Server(servers.SOURCE, f"host=127.0.0.1 port={port} user=u password={PASSWORD} {more}")
+    assert answers[0].startswith(b"p") == is_answered
+
+
+@pytest.mark.parametrize(
+    ("request_", "more", "is_answered"),
+    [(CLEARTEXT, "", False), (MD5, "", True), (CLEARTEXT, "require_auth=password", True)],
+)
+async def test_a_false_publisher_cannot_ask_for_a_subscriptions_password(request_, more, is_answered):
+    with asking(request_) as (port, answers), pytest.raises(DatabaseError):
+        await LibpqUpstreams().connect(f"host=127.0.0.1 port={port} user=u password={PASSWORD} {more}", "test")
     assert answers[0].startswith(b"p") == is_answered
 
 
