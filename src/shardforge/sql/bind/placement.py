@@ -34,6 +34,7 @@ CLAUSES = {
     "frame_groups": "window GROUPS",
     "conflict": "ON CONFLICT",
     "parameter": "EXECUTE parameters",
+    "call": "CALL arguments",
     "copy_where": "COPY FROM WHERE conditions",
     "policy": "policy expressions",
 }

@@ -38,7 +38,7 @@ class ProcedureCall:
 def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
     """The procedure that a FuncCall node calls. Raises: 42883, 42809."""
     scope = Scope(Shared(env))
-    scope.clause = "parameter" if env.variables is None else "select"
+    scope.clause = "call" if env.variables is None else "select"
     name, location = strings(node["funcname"]), node.get("location", 0)
     arguments: Arguments = bind_arguments(scope, node)
     found = find_function(scope, name, arguments.types, arguments, location, "procedure")

@@ -193,3 +193,13 @@ SELECT jsonb_populate_record(ROW(1, ROW(2, 3))::line_of, '{"span": {"b": 9}}')
 SELECT * FROM json_populate_record(NULL::line_of, '{}')
 ---
 SELECT * FROM jsonb_populate_recordset(NULL::lines, '[{"amount": 1}, {"amount": 0}]')
+---
+CREATE PROCEDURE one_argument(a int) LANGUAGE sql AS 'SELECT 1'
+---
+CALL one_argument((SELECT 1))
+---
+CALL one_argument(max(1))
+---
+CALL one_argument(missing)
+---
+CALL one_argument(generate_series(1, 2))

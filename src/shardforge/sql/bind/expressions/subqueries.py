@@ -26,6 +26,7 @@ _FORBIDDEN = {
     "statistics": "statistics expression",
     "generated": "column generation expression",
     "parameter": "EXECUTE parameter",
+    "call": "CALL argument",
     "trigger": "trigger WHEN condition",
     "copy_where": "COPY FROM WHERE condition",
 }
