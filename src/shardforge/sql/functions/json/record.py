@@ -308,10 +308,9 @@ def check_columns(record: Record, wanted: tuple[int, ...]) -> None:
     """Check that a record has the column types that the query declared. Raises: 42804."""
     if record.types == wanted:
         return
-    detail = f"Returned row contains {len(record)} attributes, but query expects {len(wanted)}."
-    if len(record) == 1:
-        detail = detail.replace("attributes", "attribute")
-    elif len(record) == len(wanted):
+    noun = "attribute" if len(record) == 1 else "attributes"
+    detail = f"Returned row contains {len(record)} {noun}, but query expects {len(wanted)}."
+    if len(record) == len(wanted):
         place = next(i for i in range(len(wanted)) if record.types[i] != wanted[i])
         given, expected = types.format_type(record.types[place]), types.format_type(wanted[place])
         detail = f"Returned type {given} at ordinal position {place + 1}, but query expects {expected}."
