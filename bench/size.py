@@ -21,7 +21,7 @@ from bench.load import loaded, pgbench
 from bench.options import Options, parse
 from bench.report import Report
 from bench.servers import Running, at_rest, idle_percents, peak_memory, start_shardforge
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 
 MB = 1 << 20
 WRITER_PAUSE_SECONDS = 0.1
@@ -79,7 +79,7 @@ def beside_a_writer(name: str, server: Running, work: Callable[[], object], repo
 
 def shard_sizes(server: Running) -> list[int]:
     """The bytes of each shard."""
-    return [shard["bytes"] for shard in ask_status(server.address)["shards"]]
+    return [shard["bytes"] for shard in fetch_status(server.address)["shards"]]
 
 
 def settle(server: Running) -> None:

@@ -15,7 +15,7 @@ from bench.load import loaded, rate
 from bench.options import parse
 from bench.report import Report
 from bench.servers import Servers, idle_percents, resident_mb, started_nodes
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 
 SLICE_SECONDS = 30
 SETTLE_SECONDS = 2
@@ -60,7 +60,7 @@ def elections(three: Servers) -> dict[str, float]:
         with urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics", timeout=10) as answer:
             for name, value in _SAMPLE.findall(answer.read().decode()):
                 found[name] += float(value)
-    found["terms"] = sum(shard["term"] for shard in ask_status(three[0].address)["shards"])
+    found["terms"] = sum(shard["term"] for shard in fetch_status(three[0].address)["shards"])
     return found
 
 

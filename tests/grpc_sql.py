@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from shardforge.client.addresses import OWN_SECRETS
+from shardforge.client.addresses import TEST_CLUSTER_SECRETS
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.v1.details import DETAILS, error_of
@@ -119,7 +119,7 @@ def execute_at(address, sql, parameters=(), **fields):
     """One call on a channel of its own, for a test without an event loop."""
 
     async def call():
-        async with Rpc(address, password=OWN_SECRETS.get(address)) as rpc:
+        async with Rpc(address, password=TEST_CLUSTER_SECRETS.get(address)) as rpc:
             return await rpc.execute(sql, parameters, **fields)
 
     return asyncio.run(call())

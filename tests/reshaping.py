@@ -25,6 +25,6 @@ async def map_of(store: Store) -> ShardMap:
 async def settled(store: Store) -> None:
     """Let a new controller settle what is half done."""
     shards = await map_of(store)
-    await shards.keep_up()
+    await shards.reconcile_rows()
     await until(lambda: not shards.busy)
     assert all(row.is_decided for row in shards.rows.values())

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.servers import Running
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 
 LAST_SECONDS = 60
 
@@ -40,7 +40,7 @@ async def last_minute(machines: Sequence[Running], seconds: float) -> Spread:
     before = await asyncio.to_thread(_cpu_seconds, machines)
     await asyncio.sleep(last)
     after = await asyncio.to_thread(_cpu_seconds, machines)
-    status = await asyncio.to_thread(ask_status, machines[0].address)
+    status = await asyncio.to_thread(fetch_status, machines[0].address)
     used = {name: after[name] - before.get(name, 0.0) for name in sorted(after)}
     shards = [
         f"shard {shard['id']}: led by node {shard['leader']}, {shard['load']:.0f} requests a second"

@@ -51,14 +51,14 @@ def _directory(place: str | Path) -> Path:
     text = os.fspath(place)
     first, slash, _ = text.partition("/")
     if not isinstance(place, str):
-        is_clear = not values.is_address(text)
+        is_directory = not values.is_address(text)
     elif _URL_PARTS.match(text):
-        is_clear = False
+        is_directory = False
     elif not first or first.startswith("."):
-        is_clear = True
+        is_directory = True
     else:
-        is_clear = _FOLDER_NAME.fullmatch(first) is not None and (bool(slash) or Path(text).is_dir())
-    if not is_clear:
+        is_directory = _FOLDER_NAME.fullmatch(first) is not None and (bool(slash) or Path(text).is_dir())
+    if not is_directory:
         hint = 'Write a server as "host:5432" or "postgresql://...", and a directory as "./name" or "/path".'
         # Omit `place`, which may hold a password.
         raise QueryError("neither clearly a server nor a directory", "22023", hint=hint)

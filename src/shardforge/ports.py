@@ -73,8 +73,8 @@ def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequ
             errors[descriptor] = error
 
     def ended(syncs: Future[list[None]]) -> None:
-        given_up = {file: OSError(ECANCELED, "the sync was abandoned") for file in descriptors}
-        done(errors if syncs.exception() is None else given_up)
+        abandoned = {file: OSError(ECANCELED, "the sync was abandoned") for file in descriptors}
+        done(errors if syncs.exception() is None else abandoned)
 
     gather(*map(one, descriptors)).add_done_callback(ended)
 
@@ -135,9 +135,9 @@ CALL_SECONDS = 5.0
 
 def refused(error: Exception) -> Future[bytes]:
     """Return a failed future, for a call that cannot be made."""
-    answer: Future[bytes] = get_running_loop().create_future()
-    answer.set_exception(error)
-    return answer
+    future: Future[bytes] = get_running_loop().create_future()
+    future.set_exception(error)
+    return future
 
 
 class Network(Protocol):

@@ -87,16 +87,16 @@ class VersionState(NamedTuple):
         """Return the state in which no raise is in progress."""
         return cls(version, version)
 
-    def after_hearing(self, version: int, proposed: int, age: Age) -> VersionState:
+    def after_address_book(self, version: int, proposed: int, age: Age) -> VersionState:
         """Return the state after receiving an address book with the current and proposed (or 0) cluster versions.
 
         Only a newer book can withdraw a pin, because a former controller's book may arrive late.
         """
         raised = ClusterVersion(max(self.version, version))
-        asked = ClusterVersion(max(raised, min(proposed, NEWEST)))
+        requested = ClusterVersion(max(raised, min(proposed, NEWEST)))
         if age < self.pinned_at and self.pinned > raised:
-            return VersionState(raised, max(self.pinned, asked), self.pinned_at)
-        return VersionState(raised, asked, age) if asked > raised else VersionState.at(raised)
+            return VersionState(raised, max(self.pinned, requested), self.pinned_at)
+        return VersionState(raised, requested, age) if requested > raised else VersionState.at(raised)
 
 
 class VersionGate:

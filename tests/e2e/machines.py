@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psycopg
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.errors import DatabaseError
 from tests.e2e.commands import fetch
 from tests.e2e.servers import ServerProcess
@@ -89,7 +89,7 @@ def give(machine: ServerProcess, shard: int, target: int) -> None:
 
     def moved() -> bool:
         with contextlib.suppress(DatabaseError):  # the shard is changing, or the process is not known yet
-            status = ask_status(machine.advertised)
+            status = fetch_status(machine.advertised)
             machines = {node["id"]: node["machine"] for node in status["nodes"]}
             voters = [node for one in status["shards"] if one["id"] == shard for node in one["voters"]]
             here = [node for node in voters if machines[node] == machines.get(target)]

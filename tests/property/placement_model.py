@@ -17,7 +17,7 @@ from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import ACTIVE, DRAINING, LEFT, Member, machines_ever, odd, taken_out
 from shardforge.cluster.placement import Move, ShardState, View, choose
 from shardforge.cluster.plan import MoveTracker, Plan, Settings, plan_of
-from shardforge.cluster.rebalance import MIB, Balance, due_shares, will_hold
+from shardforge.cluster.rebalance import MIB, Balance, fair_shares, projected_bytes
 from shardforge.cluster.work import weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.confchange import Configuration, apply, leave_joint, restore
@@ -270,13 +270,13 @@ class Model:
 
     def held(self) -> dict[NodeId, int]:
         """Bytes on each of them."""
-        return will_hold(self.shards.values(), {}, self.able())
+        return projected_bytes(self.shards.values(), {}, self.able())
 
     def _surplus(self) -> tuple[float, list[float]]:
         """The mean of bytes on a node, and what each holds beyond its due."""
         held = self.held()
         total = sum(held.values())
-        due = due_shares(self.view())
+        due = fair_shares(self.view())
         return total / len(held), [held[node] - due[node] * total for node in held]
 
     def imbalance(self) -> float:

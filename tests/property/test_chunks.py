@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.scheduler.chunks import CHUNK, SHORT, Chunks, frozen, in_a_row, in_order, repeated
+from shardforge.scheduler.chunks import CHUNK, SHORT, Chunks, concatenated, frozen, in_order, repeated
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows import valuecodec
@@ -32,7 +32,7 @@ def test_slices(count, start, stop, step):
 
 @given(NEAR_AN_EDGE, NEAR_AN_EDGE)
 def test_sums_and_products(first, second):
-    assert_same(in_a_row(frozen(range(first)), repeated(7, second), (1,)), (*range(first), *[7] * second, 1))
+    assert_same(concatenated(frozen(range(first)), repeated(7, second), (1,)), (*range(first), *[7] * second, 1))
     assert_same(repeated(7, second), (7,) * second)
 
 

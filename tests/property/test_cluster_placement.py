@@ -17,7 +17,7 @@ from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import LEFT, Member
 from shardforge.cluster.placement import View, choose
-from shardforge.cluster.rebalance import will_hold
+from shardforge.cluster.rebalance import projected_bytes
 from shardforge.ids import NodeId
 from tests.property.placement_model import MAX_SHARD_SIZE, THRESHOLD, Model
 
@@ -275,5 +275,5 @@ def test_who_is_more_crowded_than_need_be_has_a_move_that_helps(view: View) -> N
 
 def test_bytes_are_counted_where_they_will_be() -> None:
     model = Model(Random(9), 6, 20, spread=True)
-    held = will_hold(model.shards.values(), {}, model.able())
+    held = projected_bytes(model.shards.values(), {}, model.able())
     assert sum(held.values()) == 3 * sum(s.size_bytes for s in model.shards.values())

@@ -11,7 +11,7 @@ import pytest
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.server.redaction import redacted
-from shardforge.server.statement_texts import counted_as
+from shardforge.server.statement_texts import query_id_and_text
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.lexemes import constants_and_comments, lexemes
 from tests.inprocess import run_text
@@ -66,7 +66,7 @@ def test_comments_change_neither_the_tree_nor_the_place_of_an_error(count: int) 
         text = _commented(plain, chance)
         assert _meaning(text) == _meaning(plain), text
         assert "".join(redacted(text).split()) == "".join(redacted(plain).split()), text
-        assert counted_as(text, planned=False)[0] == counted_as(plain, planned=False)[0], text
+        assert query_id_and_text(text, planned=False)[0] == query_id_and_text(plain, planned=False)[0], text
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_an_error_behind_a_comment_in_a_phrase_has_its_place() -> None:
 
 
 def test_a_statement_with_a_comment_in_a_phrase_is_counted_with_parameters() -> None:
-    assert counted_as("SELECT 5 NOT/**/IN (7)", planned=True)[1].split() == ["SELECT", "$1", "NOT", "IN", "($2)"]
+    assert query_id_and_text("SELECT 5 NOT/**/IN (7)", planned=True)[1].split() == ["SELECT", "$1", "NOT", "IN", "($2)"]
 
 
 def test_a_script_is_split_outside_of_comments() -> None:

@@ -9,7 +9,7 @@ import pytest
 from shardforge.encoding.keys import BUCKETS, bucket_boundary, prefix_end
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.locks.footprint import SPANS_MAX, footprint_of, overlaps
-from shardforge.shard.locks.key_spans import PLACE_BYTES, KeySpans
+from shardforge.shard.locks.key_spans import INDEX_PREFIX_BYTES, KeySpans
 from shardforge.shard.locks.pending import Pending, PendingCommit
 
 FORMS = ("keys", "spans", "files")
@@ -27,7 +27,7 @@ def commit_of(keys: list[bytes], form: str) -> PendingCommit:
         commit.spans = KeySpans()
         commit.spans.add(keys)
     elif form == "files":
-        commit.places = {key[:PLACE_BYTES] for key in keys}
+        commit.places = {key[:INDEX_PREFIX_BYTES] for key in keys}
     return commit
 
 

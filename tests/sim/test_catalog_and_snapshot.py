@@ -307,11 +307,11 @@ MUTANTS = {
     ),
     "a plan is kept for a later snapshot": (
         ddl_commits_while_a_snapshot_is_asked_for,
-        (admission.made_ready, "if not session.is_current(prepared):", "if False:"),
+        (admission.lock_and_snapshot, "if not session.is_current(prepared):", "if False:"),
     ),
     "a snapshot is kept for a later plan": (
         ddl_commits_while_a_snapshot_is_on_its_way,
-        (admission.made_ready, "allocations == ALLOCATIONS_MAX", "True"),
+        (admission.lock_and_snapshot, "allocations == ALLOCATIONS_MAX", "True"),
     ),
     "a row that was waited for is read by the old plan": (
         ddl_commits_while_one_row_is_asked_for,
@@ -352,7 +352,7 @@ MUTANTS = {
     "logins pass the lock of their database": (a_login_comes_while_its_database_goes, OPEN_DOOR),
     "a silent process has no sessions": (
         a_process_with_a_session_is_slow_to_be_counted,
-        (Question.ask_living, "membership.calls.everywhere", "membership.calls.gather"),
+        (Question.ask_all_live, "membership.calls.everywhere", "membership.calls.gather"),
     ),
     "a session knows its database by name": (
         a_database_is_made_again_under_a_follower_read,

@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.node.link_watch import LinkWatch
 from shardforge.node.stale_reads import StaleReads
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, founding_shards
-from shardforge.sim.cuts import judge_cut, unanswered_at
+from shardforge.sim.cuts import check_cut, failures_at
 from shardforge.sim.run import simulate
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
@@ -53,7 +53,7 @@ def play_cut(
         if restart:
             await cluster.crash(restart)
             cluster[restart].start()
-        assert await judge_cut(cluster.world, cluster.nodes, voting) == []
+        assert await check_cut(cluster.world, cluster.nodes, voting) == []
         assert idle(cluster) == excluded
         assert [await client.outcome("SELECT 1") for client in staying] == ["ok"] * len(staying)
 
@@ -102,7 +102,7 @@ def test_a_node_serves_again_after_an_internal_error_in_its_incarnation(monkeypa
         before = cluster[1].instance
         monkeypatch.setattr(StaleReads, "end_standby", failing_once)
         await until(lambda: cluster[1].serves and cluster[1].instance is not before)
-        served.append(await unanswered_at(cluster.nodes))
+        served.append(await failures_at(cluster.nodes))
 
     with pytest.raises(RuntimeError, match="ZeroDivisionError"):
         run_scene(scene, nodes=1)
@@ -130,14 +130,14 @@ async def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back
     assert "the link between nodes 1 and 2 is cut" in [one.text for one in cluster[1].controller.events]
     cluster.heal()
     await until(lambda: not idle(cluster), 10)
-    assert await unanswered_at(cluster.nodes) == {}
+    assert await failures_at(cluster.nodes) == {}
 
 
 async def only_a_bridge_joins_two_pairs(cluster: Cluster) -> None:
     """Whichever pair serves, the other one has the majority of a shard."""
     await until(lambda: len(cluster[1].host.meta.group.members.voters) == 5)
     cluster.world.cut.update(both((1, 4), (1, 5), (2, 4), (2, 5)))
-    assert await judge_cut(cluster.world, cluster.nodes, range(1, 6)) == []
+    assert await check_cut(cluster.world, cluster.nodes, range(1, 6)) == []
     assert idle(cluster) == {4, 5}
     assert cluster[1].controller.health.problems == {}
 
@@ -158,7 +158,7 @@ async def test_an_excluded_node_serves_when_the_other_end_of_its_link_is_lost(cl
     await until(lambda: idle(cluster) == {3})
     await cluster.crash(2)
     await asyncio.sleep(8)
-    assert await unanswered_at([cluster[1], cluster[3]]) == {}
+    assert await failures_at([cluster[1], cluster[3]]) == {}
 
 
 async def a_link_flaps(cluster: Cluster) -> None:
@@ -170,7 +170,7 @@ async def a_link_flaps(cluster: Cluster) -> None:
         assert idle(cluster) == {3}, "it flaps"
         cluster.cut(2, 3)
         await asyncio.sleep(3)
-        assert await unanswered_at(cluster.nodes[:2]) == {}
+        assert await failures_at(cluster.nodes[:2]) == {}
 
 
 async def a_node_stalls(cluster: Cluster) -> None:
@@ -185,7 +185,7 @@ async def a_node_stalls(cluster: Cluster) -> None:
 
 async def the_controller_hears_no_reports(cluster: Cluster) -> None:
     await cluster.lead(1, 2)
-    await until(lambda: cluster[1].controller.sight_of(1).leader == 2)
+    await until(lambda: cluster[1].controller.overview_of(1).leader == 2)
     before, held = terms(cluster), cluster.hold("poll", count=None)
     await asyncio.sleep(2.8)
     held.release()

@@ -8,7 +8,7 @@ from itertools import combinations_with_replacement
 import pytest
 
 from shardforge.shard.locks.locks import PASSES_MAX
-from shardforge.shard.locks.waits import REACH_WAITS
+from shardforge.shard.locks.waits import SEARCH_WAITS_MAX
 from shardforge.txn.deadlock import TRACE, DeadlockSearch
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
@@ -151,7 +151,7 @@ def test_an_update_overtakes_a_waiting_delete_when_its_holder_has_left(places: t
 
 @given_by(run_scene, nodes=1)
 async def test_a_single_node_finds_a_cycle_beyond_its_short_search(cluster: Cluster) -> None:
-    clients = [await cluster.session(1) for _ in range(REACH_WAITS + 2)]
+    clients = [await cluster.session(1) for _ in range(SEARCH_WAITS_MAX + 2)]
     locks = [f"SELECT pg_advisory_xact_lock({number})" for number in range(len(clients))]
     for client, lock in zip(clients, locks, strict=True):
         await client.run("BEGIN", lock)

@@ -11,7 +11,7 @@ from shardforge.server.pgwire import frontend
 from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.leader.leader import lost_locks
 from shardforge.sim.driver import message
-from shardforge.sql.session.transaction.retry import REPETITIONS_MAX
+from shardforge.sql.session.transaction.retry import RETRIES_MAX
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
 from tests.asynchronous import given_by
@@ -53,8 +53,8 @@ async def test_a_lock_that_a_reclaim_has_lost_costs_the_client_nothing(s: Stage,
 CASES = [
     (executed(ADD, b"named") + SYNC, 2, [(2,)]),
     (executed(ADD, rows_max=1) + SYNC, 1, [(2,)]),
-    (query(ADD), REPETITIONS_MAX, [(2,)]),
-    (query(ADD), REPETITIONS_MAX + 1, "40001"),
+    (query(ADD), RETRIES_MAX, [(2,)]),
+    (query(ADD), RETRIES_MAX + 1, "40001"),
     (query(f"{ADD}; {ADD}"), 1, "40001"),
     (executed(ADD) + executed(ADD) + SYNC, 1, "40001"),
     (executed(ADD) + FLUSH + SYNC, 1, "40001"),

@@ -16,7 +16,7 @@ from shardforge.raft.messages import MessageKind
 from shardforge.shard.calls.reads import Close
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.replica.replica import Replica
-from shardforge.shard.replica.sleep import WAKES_A_TICK, Sleep
+from shardforge.shard.replica.sleep import WAKES_PER_TICK, Sleep
 from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
 from tests.asynchronous import given_by
@@ -76,9 +76,9 @@ async def test_rounds_are_left_out_at_rest_until_something_changes(cluster: Clus
     calls.clear()
     await client.run("CREATE ROLE somebody")
     await until(lambda: any(calls), 1)
-    applied = controller.sight_of(5).applied
+    applied = controller.overview_of(5).applied
     await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
-    assert controller.sight_of(5).applied > applied
+    assert controller.overview_of(5).applied > applied
     await asleep(cluster)
     await asyncio.sleep(5)
     await cluster.crash(3)
@@ -153,7 +153,7 @@ async def the_leader_is_lost(cluster: Cluster, how: str = "cut", *, is_still: bo
     else:
         getattr(cluster, how)(1)
     await until(lambda: not all(one.group.asleep for one in replicas(cluster, 2)), 0.8)
-    assert sum(not one.group.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_A_TICK
+    assert sum(not one.group.asleep for one in replicas(cluster, 2)) <= 3 * WAKES_PER_TICK
     assert how != "crash" or cluster[2].host.meta.group.lead in (2, 3), "the meta shard's election comes first"
     await until(lambda: all(one.group.lead in (2, 3) for one in replicas(cluster, 2)), 0.4)
     assert [one.group.term - 1 for one in replicas(cluster, 2)] == terms, "votes were split"

@@ -57,7 +57,7 @@ def _instruction(frame: FrameType) -> str:
     return opname[code[offset]]
 
 
-def _bears_a_stop(frame: FrameType) -> bool:
+def _tolerates_interrupt(frame: FrameType) -> bool:
     names, code = frame.f_globals, frame.f_code
     if code.co_name in _UNBROKEN:
         return False
@@ -70,19 +70,19 @@ def _bears_a_stop(frame: FrameType) -> bool:
 
 def objections(frame: FrameType) -> Iterator[FrameType]:
     """Yield the frames that prevent an interruption, from the innermost `frame` outwards."""
-    step = _instruction(frame)
-    is_between_calls = step == "RESUME" or "JUMP_BACKWARD" in step
+    instruction = _instruction(frame)
+    is_between_calls = instruction == "RESUME" or "JUMP_BACKWARD" in instruction
     is_cleaning_up = sys.exception() is not None  # a cancellation would abort the cleanup
     if not is_between_calls or is_cleaning_up or not _says(frame.f_globals, "INTERRUPTIBLE"):
         yield frame
-    below: FrameType | None = frame
-    while below is not None:
-        if not _bears_a_stop(below):
-            yield below
-        below = below.f_back
+    caller: FrameType | None = frame
+    while caller is not None:
+        if not _tolerates_interrupt(caller):
+            yield caller
+        caller = caller.f_back
 
 
-def may_stop(frame: FrameType) -> bool:
+def can_interrupt(frame: FrameType) -> bool:
     """Whether it is safe to run other work, or to raise a cancellation, at the frame's current position."""
     return not any(objections(frame))
 
@@ -92,13 +92,13 @@ class Alarm:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._late_slice = 0.0
+        self._overrun_deadline = 0.0
         """The deadline of the last time slice that was found to have overrun."""
-        self._late_since = 0.0
+        self._overrun_cpu_time = 0.0
         """The thread's CPU time when that overrun was detected."""
 
     def __enter__(self) -> None:
-        signal.signal(signal.SIGALRM, self._ring)
+        signal.signal(signal.SIGALRM, self._on_alarm)
         signal.siginterrupt(signal.SIGALRM, False)  # libraries do not expect their system calls to be interrupted
         self._scheduler.watch = self._set
 
@@ -112,17 +112,17 @@ class Alarm:
         # The timer repeats, because Python can miss a signal that the kernel delivers to another thread.
         signal.setitimer(signal.ITIMER_REAL, seconds, REPEAT_SECONDS)
 
-    def _ring(self, _number: int, frame: FrameType | None) -> None:
+    def _on_alarm(self, _number: int, frame: FrameType | None) -> None:
         scheduler = self._scheduler
         if scheduler.running is None:
             signal.setitimer(signal.ITIMER_REAL, 0)  # avoid waking a node that has no preemptible work
             scheduler.watch = self._set
         elif perf_counter() < scheduler.ends:
             self._set()
-        elif self._late_slice != scheduler.ends:
-            self._late_slice, self._late_since = scheduler.ends, thread_time()
+        elif self._overrun_deadline != scheduler.ends:
+            self._overrun_deadline, self._overrun_cpu_time = scheduler.ends, thread_time()
             self._set(GRACE_SECONDS)
-        elif thread_time() - self._late_since < GRACE_SECONDS or frame is None or not may_stop(frame):
+        elif thread_time() - self._overrun_cpu_time < GRACE_SECONDS or frame is None or not can_interrupt(frame):
             self._set(RETRY_SECONDS)
         else:
             scheduler.watch = partial(self._set, SLICE_SECONDS)  # its next slice will need preempting too

@@ -24,7 +24,7 @@ from shardforge.adapters.frozen import HAS_RINGS
 from shardforge.scheduler.heap import resident_bytes
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.host.idle import in_step
+from shardforge.shard.host.idle import aligned_delay
 
 THRESHOLDS: Final = (5_000, 2, 1 << 30)
 """An automatic collection scans at most the youngest 20,000 objects, which takes about 6 ms."""
@@ -46,7 +46,7 @@ GROWTH: Final = 1.5
 PLAN_BLOCKS: Final = 800
 PLAN_BYTES: Final = 64 << 10
 """The size of a cached plan over three tables. Growth caused by new plans is not garbage, so it is discounted."""
-WORK_SECONDS_A_BLOCK: Final = 0.0005
+CPU_SECONDS_PER_BLOCK: Final = 0.0005
 """A search is also due after this CPU time per allocated block, about a hundred times the search's own cost.
 
 This keeps memory-intensive work from postponing it forever.
@@ -92,24 +92,24 @@ def keep_collections_short() -> None:
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(collection_times.note)
-    keep_young_objects_few(collection_times)
+    schedule_young_collections(collection_times)
 
 
-def keep_young_objects_few(times: CollectionTimes, due: float = 0.0) -> None:
+def schedule_young_collections(times: CollectionTimes, due: float = 0.0) -> None:
     """Collect young objects on a timer as well, and freeze old ones.
 
     Python triggers a collection on allocations minus deallocations. A large COMMIT frees as many objects as it
     allocates, so all its new objects would still be young when it ends. `due` is the thread's CPU time at which the
     next collection becomes worthwhile.
     """
-    if (worked := time.thread_time()) >= due:
-        collect_some(times)
-        due = worked + WORK_SECONDS
-    wait = in_step(time.time_ns() // 1000, LOOK_SECONDS)
-    asyncio.get_running_loop().call_later(wait, keep_young_objects_few, times, due)
+    if (cpu_time := time.thread_time()) >= due:
+        collect_step(times)
+        due = cpu_time + WORK_SECONDS
+    wait = aligned_delay(time.time_ns() // 1000, LOOK_SECONDS)
+    asyncio.get_running_loop().call_later(wait, schedule_young_collections, times, due)
 
 
-def collect_some(times: CollectionTimes) -> None:
+def collect_step(times: CollectionTimes) -> None:
     """Collect the young objects. Freeze the old ones before there are too many for one collection."""
     if times.aging < AGED_SECONDS:
         gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that Python would choose
@@ -149,7 +149,7 @@ class Searches:
 
     def __init__(self, use: Use) -> None:
         """`use` is the usage at the end of the last search."""
-        self._least = use
+        self._baseline = use
         self._samples = deque([use], maxlen=SAMPLES)
 
     def is_due(self, use: Use, *, busy: bool) -> bool:
@@ -157,10 +157,10 @@ class Searches:
 
         `busy` means that statements or transactions hold a lot of memory, which explains any growth.
         """
-        least = self._least = Use._make(map(min, self._least, use))
+        baseline = self._baseline = Use._make(map(min, self._baseline, use))
         self._samples.append(use)
-        has_grown = all(one.has_outgrown(least) for one in self._samples)
-        return (has_grown and not busy) or use.worked - least.worked > WORK_SECONDS_A_BLOCK * least.blocks
+        has_grown = all(one.has_outgrown(baseline) for one in self._samples)
+        return (has_grown and not busy) or use.worked - baseline.worked > CPU_SECONDS_PER_BLOCK * baseline.blocks
 
 
 def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool], plans: Callable[[], int] = int) -> Job:
@@ -172,7 +172,7 @@ def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool], pla
     searches = Searches(Use.now(plans()))
 
     async def wait() -> None:
-        await unpatched.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
+        await unpatched.sleep(aligned_delay(time.time_ns() // 1000, SAMPLE_SECONDS))
 
     async def search_if_due() -> None:
         nonlocal searches

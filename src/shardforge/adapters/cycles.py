@@ -22,7 +22,7 @@ BATCH: Final = 2_000
 _STEP: Final = 64
 """The number of objects visited between yield points."""
 _PAGE_BITS: Final = 16
-_IN_PAGE: Final = (1 << _PAGE_BITS) - 1
+_PAGE_MASK: Final = (1 << _PAGE_BITS) - 1
 _OBJECT_BITS: Final = 5
 """An object that the collector tracks occupies at least 32 bytes."""
 
@@ -38,16 +38,16 @@ class Marks:
 
     def __contains__(self, one: object) -> bool:
         address = id(one)
-        return self._pages[address >> _PAGE_BITS][(address & _IN_PAGE) >> _OBJECT_BITS] == 1
+        return self._pages[address >> _PAGE_BITS][(address & _PAGE_MASK) >> _OBJECT_BITS] == 1
 
     def add(self, objects: Iterable[object]) -> list[object]:
         """Mark objects, and return those that were not marked before."""
         pages, added = self._pages, []
         for one in objects:
             address = id(one)
-            page, place = pages[address >> _PAGE_BITS], (address & _IN_PAGE) >> _OBJECT_BITS
-            if not page[place]:
-                page[place] = 1
+            page, slot = pages[address >> _PAGE_BITS], (address & _PAGE_MASK) >> _OBJECT_BITS
+            if not page[slot]:
+                page[slot] = 1
                 added.append(one)
         return added
 
@@ -60,8 +60,8 @@ def free_frozen_cycles(roots: Iterable[object]) -> int:
     if not frozen.HAS_RINGS:
         gc.unfreeze()
         return gc.collect()
-    portions = frozen.freeze_and_list()
-    batches = _batches(portions, reached_from(roots))
+    chunks = frozen.freeze_and_list()
+    batches = _batches(chunks, mark_reachable(roots))
     freed = 0
     while batches:
         freed += unbroken(_collect, batches.pop())
@@ -69,13 +69,13 @@ def free_frozen_cycles(roots: Iterable[object]) -> int:
     return freed
 
 
-def reached_from(roots: Iterable[object]) -> Marks:
+def mark_reachable(roots: Iterable[object]) -> Marks:
     """All tracked objects that can be reached from the roots."""
-    marks, left = Marks(), list(roots)
-    while left:
-        some = left[-_STEP:]
-        del left[-_STEP:]
-        left += _referents(*marks.add(some))
+    marks, pending = Marks(), list(roots)
+    while pending:
+        batch = pending[-_STEP:]
+        del pending[-_STEP:]
+        pending += _referents(*marks.add(batch))
         yield_point()
     return marks
 
@@ -86,51 +86,51 @@ def components(start: object, marks: Marks) -> Iterator[list[object]]:
     A component is yielded after all components that it refers to. Source: Gabow's path-based strong component
     algorithm.
     """
-    undecided: list[object] = []
-    places: dict[int, int] = {}
-    beginnings: list[int] = []
-    """The positions in `undecided` at which a component may start."""
+    stack: list[object] = []
+    positions: dict[int, int] = {}
+    boundaries: list[int] = []
+    """The positions in `stack` at which a component may start."""
     path: list[tuple[int, Iterator[object]]] = [(-1, iter((start,)))]
     while path:
         yield_point()
-        place, neighbours = path[-1]
+        position, neighbours = path[-1]
         for one in neighbours:
-            if id(one) in places:
-                while beginnings[-1] > places[id(one)]:
-                    beginnings.pop()
+            if id(one) in positions:
+                while boundaries[-1] > positions[id(one)]:
+                    boundaries.pop()
             elif marks.add((one,)):
-                places[id(one)] = len(undecided)
-                beginnings.append(len(undecided))
-                path.append((len(undecided), _referents(one)))
-                undecided.append(one)
+                positions[id(one)] = len(stack)
+                boundaries.append(len(stack))
+                path.append((len(stack), _referents(one)))
+                stack.append(one)
                 break
         else:
             path.pop()
-            if path and beginnings[-1] == place:
-                group = undecided[beginnings.pop() :]
-                del undecided[place:]
-                for member in group:
-                    del places[id(member)]
-                yield group
+            if path and boundaries[-1] == position:
+                component = stack[boundaries.pop() :]
+                del stack[position:]
+                for member in component:
+                    del positions[id(member)]
+                yield component
 
 
 def _referents(*objects: object) -> Iterator[object]:
     return filter(gc.is_tracked, gc.get_referents(*objects))
 
 
-def _batches(portions: Iterable[list[object]], marks: Marks) -> list[list[object]]:
+def _batches(chunks: Iterable[list[object]], marks: Marks) -> list[list[object]]:
     """Group the unmarked objects, and the unmarked objects that they reach, into batches.
 
     No batch refers to a later one. The last batch can therefore be freed first, while the earlier batches keep the
     objects that it refers to from being freed in the same step.
     """
     batches: list[list[object]] = [[]]
-    for portion in portions:
-        for start in [one for one in portion if one not in marks]:
-            for group in components(start, marks):
+    for chunk in chunks:
+        for start in [one for one in chunk if one not in marks]:
+            for component in components(start, marks):
                 if len(batches[-1]) >= BATCH:
                     batches.append([])
-                batches[-1] += group
+                batches[-1] += component
         yield_point()
     return batches
 

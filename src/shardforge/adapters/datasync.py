@@ -87,15 +87,15 @@ class LoopDatasync:
             found = cls(ctypes.PyDLL(uv.__file__), loop, pointer(capsule, None))
         except ImportError, AttributeError, TypeError, OSError:
             return None
-        return found if found._is_known() else None
+        return found if found._is_layout_known() else None
 
-    def _is_known(self) -> bool:
+    def _is_layout_known(self) -> bool:
         """Verify the layout of `_Request` by making a request that fails immediately and checking its fields."""
         memory = ctypes.create_string_buffer(self._size)
-        answer = self._library.uv_fs_fdatasync(self._pointer, memory, -1, None)
+        status = self._library.uv_fs_fdatasync(self._pointer, memory, -1, None)
         request = _Request.from_buffer(memory)
         known = request.type == UV_FS and request.loop == self._pointer
-        return bool(known and answer == request.result == -errno.EBADF)
+        return bool(known and status == request.result == -errno.EBADF)
 
     def begin(self, descriptors: Sequence[int], done: Synced) -> None:
         """Start syncing files. Each gets its own request, because a single thread would sync them sequentially."""
@@ -104,8 +104,8 @@ class LoopDatasync:
             request = self._spare.pop() if self._spare else _Request.from_buffer(bytearray(self._size))
             address = ctypes.addressof(request)
             _under_way[address] = self, syncs, descriptor, request
-            if refused := self._library.uv_fs_fdatasync(self._pointer, address, descriptor, self._callback):
-                request.result = refused
+            if error_code := self._library.uv_fs_fdatasync(self._pointer, address, descriptor, self._callback):
+                request.result = error_code
                 self._done(address)
 
     def _done(self, address: Any) -> None:

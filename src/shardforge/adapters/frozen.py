@@ -22,8 +22,8 @@ _FLAGS: Final = 3
 """The collector keeps flags in these bits of a pointer."""
 _STATE_BYTES: Final = 1 << 15
 """All ring heads are within this many bytes of the start of the interpreter state, and no object is."""
-_PORTION: Final = 256
-_PORTION_MAX: Final = 4096
+_CHUNK_SIZE: Final = 256
+_CHUNK_SIZE_MAX: Final = 4096
 
 _state: Final[int] = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyInterpreterState_Get", ctypes.pythonapi))()
 _by_address: Final = ctypes.PYFUNCTYPE(None, ctypes.c_void_p)
@@ -41,31 +41,31 @@ def freeze_and_list() -> Iterator[list[object]]:
     gc.freeze()
     last: list[object] = []
     gc.freeze()
-    return _portions_before(last)
+    return _chunks_before(last)
 
 
-def _portions_before(current: object) -> Iterator[list[object]]:
+def _chunks_before(current: object) -> Iterator[list[object]]:
     address = ctypes.c_size_t()
     addressed = ctypes.py_object.from_buffer(address)
-    portion: list[object] = []
-    passed = 0
+    chunk: list[object] = []
+    visited = 0
     while True:
         link = ctypes.c_size_t.from_address(id(current) - _WORD)
         # No calls are made until `current` references the neighbour, so no other thread can free it in between.
-        before = link.value & ~_FLAGS
-        if not before or _state <= before < _state + _STATE_BYTES:
+        previous = link.value & ~_FLAGS
+        if not previous or _state <= previous < _state + _STATE_BYTES:
             break
-        address.value = before + 2 * _WORD
+        address.value = previous + 2 * _WORD
         current = addressed.value
-        passed += 1
+        visited += 1
         if issubclass(type(current), tuple):
             continue
-        portion.append(current)
+        chunk.append(current)
         # Avoid pausing on a list, because `scheduler/freeing.py` could remove it from the ring during the pause.
-        if passed >= (_PORTION_MAX if issubclass(type(current), list) else _PORTION):
-            yield portion
-            portion, passed = [], 0
-    yield portion
+        if visited >= (_CHUNK_SIZE_MAX if issubclass(type(current), list) else _CHUNK_SIZE):
+            yield chunk
+            chunk, visited = [], 0
+    yield chunk
 
 
 def thaw(objects: Sequence[object]) -> None:

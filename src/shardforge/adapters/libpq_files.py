@@ -35,10 +35,10 @@ class LibpqFiles:
         self._originals: dict[str, str] = {}
         self._copies: list[IO[bytes]] = []
         for name, path in _paths(parameters).items():
-            if stand_in := self._stand_in(name, path):
-                self.parameters[name], self._originals[stand_in] = stand_in, path
+            if substitute := self._substitute_path(name, path):
+                self.parameters[name], self._originals[substitute] = substitute, path
 
-    def _stand_in(self, name: str, path: str) -> str:
+    def _substitute_path(self, name: str, path: str) -> str:
         """Return the path of a copy to give to libpq, or "" if libpq should use the original.
 
         Using the original is safe then, because it was just accessed without hanging.
@@ -63,8 +63,8 @@ class LibpqFiles:
 
     def with_original_paths(self, message: str) -> str:
         """Replace the paths of the copies in a libpq message with the original paths."""
-        for stand_in, path in self._originals.items():
-            message = message.replace(f'"{stand_in}"', f'"{path}"')
+        for substitute, path in self._originals.items():
+            message = message.replace(f'"{substitute}"', f'"{path}"')
         return message
 
     def close(self) -> None:

@@ -22,9 +22,9 @@ def _write_some(descriptor: int, data: memoryview) -> int:
         try:
             return os.write(descriptor, data)
         except BlockingIOError:
-            room = select.poll()
-            room.register(descriptor, select.POLLOUT)
-            if not room.poll(HANG_SECONDS * 1000):
+            poller = select.poll()
+            poller.register(descriptor, select.POLLOUT)
+            if not poller.poll(HANG_SECONDS * 1000):
                 raise OSError(errno.ETIMEDOUT, HANGS) from None
 
 
@@ -72,8 +72,8 @@ class FileSink:
     def _reopen_if_moved(self) -> bool:
         """Reopen the file if it was replaced. Returns whether it was reopened or truncated. Raises OSError."""
         with suppress(FileNotFoundError):
-            if self._opened is not None and os.path.samestat(named := self._path.stat(), self._opened):
-                has_shrunk, self.size = named.st_size < self.size, named.st_size
+            if self._opened is not None and os.path.samestat(status := self._path.stat(), self._opened):
+                has_shrunk, self.size = status.st_size < self.size, status.st_size
                 return has_shrunk
         self.close()
         self._descriptor = open_private(self._path, _APPEND)

@@ -58,7 +58,7 @@ def console(prefix: str = "") -> _Queued:
     return _Queued(stream.writer, logging.Formatter(f"%(asctime)s %(levelname)s {prefix}%(message)s"))
 
 
-def speak_early() -> None:
+def start_early_logging() -> None:
     """Log to standard error until `LogFiles` exists. A node may wait for its cluster before it has a directory."""
     handler = console()
     handler.name = _EARLY

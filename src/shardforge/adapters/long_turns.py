@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 
 from shardforge.adapters import alarm
 from shardforge.adapters.collector import CollectionTimes
-from shardforge.shard.host.idle import in_step
+from shardforge.shard.host.idle import aligned_delay
 
 LONG_SECONDS: Final = 0.25
 RING_SECONDS: Final = 0.1
 OVERDUE_SECONDS: Final = 0.2
 """The watchdog inspects the loop when the timer has not fired for this time."""
-LINES_AT_ONCE: Final = 10
+BURST_LINES: Final = 10
 LINE_SECONDS: Final = 10.0
-"""After a burst of `LINES_AT_ONCE` lines, one line is logged per this interval, for the longest unreported turn."""
+"""After a burst of `BURST_LINES` lines, one line is logged per this interval, for the longest unreported turn."""
 _FRAMES: Final = 3
 _LOOP: Final = asyncio.Runner.run.__code__
 """The function that runs the loop. It and its callers are omitted from reported stacks."""
@@ -99,20 +99,20 @@ class Lines:
         self._spent_until = 0.0
         """The state of the rate limit: a time that each logged line advances by `LINE_SECONDS`."""
         self._longest: Turn | None = None
-        self._untold = 0
+        self._unreported = 0
 
     def add(self, turn: Turn) -> None:
         """Record a long turn."""
-        self._untold += 1
+        self._unreported += 1
         if self._longest is None or turn.seconds > self._longest.seconds:
             self._longest = turn
 
     def take(self, now: float) -> str:
         """Return the line to log now, or "" if there is none."""
-        if self._longest is None or self._spent_until > now + (LINES_AT_ONCE - 1) * LINE_SECONDS:
+        if self._longest is None or self._spent_until > now + (BURST_LINES - 1) * LINE_SECONDS:
             return ""
-        more = f" (the longest of {self._untold} such turns)" if self._untold > 1 else ""
-        line, self._longest, self._untold = f"{self._longest}{more}", None, 0
+        more = f" (the longest of {self._unreported} such turns)" if self._unreported > 1 else ""
+        line, self._longest, self._unreported = f"{self._longest}{more}", None, 0
         self._spent_until = max(self._spent_until, now) + LINE_SECONDS
         return line
 
@@ -136,7 +136,7 @@ class LongTurns:
         self._thread = threading.Thread(target=self._watch, name="long turns", daemon=True)
 
     def __enter__(self) -> None:
-        self._ring()
+        self._tick()
         self._thread.start()
 
     def __exit__(self, *_: object) -> None:
@@ -148,40 +148,40 @@ class LongTurns:
     def _read(self) -> tuple[float, float, float]:
         return time.monotonic(), time.thread_time(), self._times.total
 
-    def _ring(self) -> None:
-        (rang, ran, collected), now = self._last, self._read()
+    def _tick(self) -> None:
+        (last_tick, ran, collected), now = self._last, self._read()
         self._last = now
-        if now[0] - rang > LONG_SECONDS:
+        if now[0] - last_tick > LONG_SECONDS:
             after, work = self._seen
-            turn = Turn(now[0] - rang, now[1] - ran, now[2] - collected, work if after == rang else Work())
+            turn = Turn(now[0] - last_tick, now[1] - ran, now[2] - collected, work if after == last_tick else Work())
             counts[turn.cause] += 1
             self._lines.add(turn)
         if line := self._lines.take(now[0]):
             log.warning("%s", line)
-        self._timer = self._loop.call_later(in_step(time.time_ns() // 1000, RING_SECONDS), self._ring)
+        self._timer = self._loop.call_later(aligned_delay(time.time_ns() // 1000, RING_SECONDS), self._tick)
 
     def _watch(self) -> None:
         wait = OVERDUE_SECONDS
         while not self._ended.wait(wait):
-            rang = self._last[0]
-            wait = rang + OVERDUE_SECONDS - time.monotonic()
+            last_tick = self._last[0]
+            wait = last_tick + OVERDUE_SECONDS - time.monotonic()
             if wait <= 0:
                 wait = OVERDUE_SECONDS
-                if self._seen[0] != rang:
-                    self._seen = rang, self._work()
+                if self._seen[0] != last_tick:
+                    self._seen = last_tick, self._current_work()
 
-    def _work(self) -> Work:
+    def _current_work(self) -> Work:
         task, statement = asyncio.current_task(self._loop), self._statement()
-        place = _place(sys._current_frames()[self._loop_thread])
+        stack = _place(sys._current_frames()[self._loop_thread])
         if statement:
-            return Work(STATEMENT, statement, place)
+            return Work(STATEMENT, statement, stack)
         if task is not None:
-            return Work(TASK, f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}".rstrip(": "), place)
-        return Work(CALLBACK, "", place)
+            return Work(TASK, f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}".rstrip(": "), stack)
+        return Work(CALLBACK, "", stack)
 
 
 def _place(innermost: FrameType) -> str:
     """Format the innermost frames, omitting the alarm's handler, which runs constantly while work is overrunning."""
-    places = ((frame.f_code, line) for frame, line in walk_stack(innermost) if frame.f_globals is not vars(alarm))
-    shown = islice(takewhile(lambda place: place[0] is not _LOOP, places), _FRAMES)
-    return " < ".join(f"{code.co_qualname} ({Path(code.co_filename).name}:{line})" for code, line in shown)
+    frames = ((frame.f_code, line) for frame, line in walk_stack(innermost) if frame.f_globals is not vars(alarm))
+    top_frames = islice(takewhile(lambda entry: entry[0] is not _LOOP, frames), _FRAMES)
+    return " < ".join(f"{code.co_qualname} ({Path(code.co_filename).name}:{line})" for code, line in top_frames)

@@ -100,14 +100,14 @@ class NodeCollector(Collector):
         yield CounterMetricFamily(
             "shardforge_fast_path_failures_total", "fast-path bugs that caused a fallback", fast_paths.failures.count
         )
-        ways = CounterMetricFamily("shardforge_statement_ways_total", "statements by path", labels=["way", "outcome"])
-        for way, counted in telemetry.ways.items():
-            ways.add_metric([way, "taken"], counted.taken)
-            ways.add_metric([way, "declined"], counted.declined)
-        yield ways
+        paths = CounterMetricFamily("shardforge_statement_ways_total", "statements by path", labels=["way", "outcome"])
+        for path, counts in telemetry.ways.items():
+            paths.add_metric([path, "taken"], counts.taken)
+            paths.add_metric([path, "declined"], counts.declined)
+        yield paths
         bulk = CounterMetricFamily("shardforge_bulk_jobs_total", "bulk jobs by execution path", labels=["kind", "way"])
-        for kind_and_way, jobs in sorted(telemetry.bulk_jobs.items()):
-            bulk.add_metric(kind_and_way, jobs)
+        for kind_and_path, jobs in sorted(telemetry.bulk_jobs.items()):
+            bulk.add_metric(kind_and_path, jobs)
         yield bulk
         yield _by_reason("columnar_refused_total", "fallbacks to the row executor", telemetry.columnar_refused_for)
         yield _by_reason("plans_made_total", "plan cache misses", telemetry.plans_made_for)
@@ -128,12 +128,12 @@ def _pauses() -> Iterator[Metric]:
     for cause, count in long_turns.counts.items():
         turns.add_metric([cause], count)
     yield turns
-    meaning = "CPU time of the longest garbage collection"
-    yield GaugeMetricFamily("shardforge_longest_collection_seconds", meaning, value=collection_times.longest)
+    help_text = "CPU time of the longest garbage collection"
+    yield GaugeMetricFamily("shardforge_longest_collection_seconds", help_text, value=collection_times.longest)
 
 
-def _by_reason(name: str, meaning: str, counts: Mapping[str, float]) -> Metric:
-    family = CounterMetricFamily(f"shardforge_{name}", meaning, labels=["reason"])
+def _by_reason(name: str, help_text: str, counts: Mapping[str, float]) -> Metric:
+    family = CounterMetricFamily(f"shardforge_{name}", help_text, labels=["reason"])
     for reason, count in sorted(counts.items()):
         family.add_metric([reason], count)
     return family
@@ -155,10 +155,10 @@ class MachineCollector(Collector):
         ports = self._others()
         with ThreadPoolExecutor(len(ports) or 1) as pool:
             scraped = pool.map(self._scrape, ports.values())
-            found = {self._node(): list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
+            by_node = {self._node(): list(self._own.collect()), **dict(zip(ports, scraped, strict=True))}
         up = GaugeMetricFamily("shardforge_process_up", "whether the process responded", labels=["node"])
         merged: dict[str, Metric] = {up.name: up}
-        for node, families in found.items():
+        for node, families in by_node.items():
             up.add_metric([str(node)], bool(families))
             for family in families:
                 whole = merged.setdefault(family.name, Metric(family.name, family.documentation, family.type))

@@ -46,18 +46,18 @@ def allow_deep_statements() -> int:
     if threading.current_thread() is not threading.main_thread():
         return sys.getrecursionlimit()
     soft, hard = resource.getrlimit(resource.RLIMIT_STACK)
-    wanted = STACK_BYTES if hard == resource.RLIM_INFINITY else min(STACK_BYTES, hard)
+    target = STACK_BYTES if hard == resource.RLIM_INFINITY else min(STACK_BYTES, hard)
     # On other systems the stack size is fixed at program start, and macOS can reject the call.
-    if sys.platform == "linux" and soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_STACK, (wanted, hard))
-        soft = _announce_stack() or soft
+    if sys.platform == "linux" and soft != resource.RLIM_INFINITY and soft < target:
+        resource.setrlimit(resource.RLIMIT_STACK, (target, hard))
+        soft = _update_stack_bounds() or soft
     stack = STACK_BYTES if soft == resource.RLIM_INFINITY else soft
     calls = min(CALLS_MAX, stack // BYTES_PER_CALL)
     sys.setrecursionlimit(max(sys.getrecursionlimit(), calls))
     return sys.getrecursionlimit()
 
 
-def _announce_stack() -> int:
+def _update_stack_bounds() -> int:
     """Update the interpreter's record of this thread's stack bounds, which it measures only at startup.
 
     Returns the stack size, or 0 if the bounds were not updated.

@@ -46,25 +46,25 @@ class LibpqUpstreams:
         parameters = await _parameters(connection)
         from psycopg.conninfo import make_conninfo
 
-        kept = {name: value for name, value in parameters.items() if name not in _SECRETS}
-        return connection if kept == parameters else make_conninfo("", **kept)
+        redacted = {name: value for name, value in parameters.items() if name not in _SECRETS}
+        return connection if redacted == parameters else make_conninfo("", **redacted)
 
     async def connect(self, connection: str, application: str) -> LibpqUpstream:
         """Open a connection with replication=database. Raises NetworkError."""
-        chosen = _DEFAULTS | {"fallback_application_name": application} | await _parameters(connection)
+        options = _DEFAULTS | {"fallback_application_name": application} | await _parameters(connection)
         import psycopg.conninfo
 
         from shardforge.config import libpq
 
-        chosen |= libpq.restriction("", is_foreign=True, **chosen)
+        options |= libpq.restriction("", is_foreign=True, **options)
         try:
-            files = await read_side_file("the files of a subscription", partial(LibpqFiles, chosen))
+            files = await read_side_file("the files of a subscription", partial(LibpqFiles, options))
         except StorageError as error:
             raise NetworkError(f"could not connect to the publisher: {error.message}", "08006") from None
-        chosen |= files.parameters | {"replication": "database", "client_encoding": "UTF8"}
-        whole = psycopg.conninfo.make_conninfo("", **chosen)
+        options |= files.parameters | {"replication": "database", "client_encoding": "UTF8"}
+        conninfo = psycopg.conninfo.make_conninfo("", **options)
         # psycopg's timeouts require a task, and a statement does not run in one.
-        opening = asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True))  # noqa: TID251
+        opening = asyncio.create_task(psycopg.AsyncConnection.connect(conninfo, autocommit=True))  # noqa: TID251
         opening.add_done_callback(lambda _: files.close())
         try:
             return LibpqUpstream(await opening)
@@ -72,7 +72,7 @@ class LibpqUpstreams:
             opening.add_done_callback(_close_unwanted)  # the connection may have just succeeded
             raise
         except psycopg.Error as error:
-            reason = files.with_original_paths(_line(error))
+            reason = files.with_original_paths(_first_line(error))
             raise NetworkError(f"could not connect to the publisher: {reason}", "08006") from None
 
 
@@ -81,7 +81,7 @@ def _close_unwanted(opening: asyncio.Task[AsyncConnection[Any]]) -> None:
         opening.result().pgconn.finish()
 
 
-def _line(error: object) -> str:
+def _first_line(error: object) -> str:
     return str(error).strip().partition("\n")[0]
 
 
@@ -95,44 +95,44 @@ class LibpqUpstream:
         self._libpq = connection.pgconn
         self.version = self._libpq.server_version
         self._statuses, self._fields, self._error = psycopg.pq.ExecStatus, psycopg.pq.DiagnosticField, psycopg.Error
-        self._streams = self._ended = False
+        self._is_streaming = self._ended = False
 
     async def rows(self, command: str) -> list[list[str | None]]:
         """Run a simple query and return its rows as text. After COPY or START_REPLICATION, continue with `receive`."""
         try:
             self._libpq.send_query(command.encode())
             while self._libpq.flush():
-                await self._ready(None, writing=True)
+                await self._wait_ready(None, writing=True)
             return await self._results()
         except self._error as error:
-            raise self._lost(error) from None
+            raise self._connection_lost_error(error) from None
 
     async def _results(self) -> list[list[str | None]]:
         libpq, last = self._libpq, None
         while True:
             while libpq.is_busy():
-                await self._ready(None)
+                await self._wait_ready(None)
                 libpq.consume_input()
             result = libpq.get_result()
             if result is None:
                 break
             if result.status in (self._statuses.COPY_OUT, self._statuses.COPY_BOTH):
-                self._streams, self._ended = result.status == self._statuses.COPY_BOTH, False
+                self._is_streaming, self._ended = result.status == self._statuses.COPY_BOTH, False
                 return []
             if last is None or last.status != self._statuses.FATAL_ERROR:
                 last = result
         if last is not None and last.status == self._statuses.FATAL_ERROR:
-            raise self._refusal(last)
+            raise self._server_error(last)
         return [] if last is None else _values(last)
 
-    def _refusal(self, result: PGresult) -> NetworkError:
+    def _server_error(self, result: PGresult) -> NetworkError:
         fields = self._fields.SQLSTATE, self._fields.MESSAGE_PRIMARY, self._fields.MESSAGE_DETAIL
         sqlstate, message, detail = ((result.error_field(field) or b"").decode(errors="replace") for field in fields)
-        message = message or _line(result.error_message.decode(errors="replace"))
+        message = message or _first_line(result.error_message.decode(errors="replace"))
         return NetworkError(f"the publisher says: {message}", sqlstate or "08006", detail=detail)
 
-    def _lost(self, error: object) -> NetworkError:
-        return NetworkError(f"the connection to the publisher was lost: {_line(error)}", "08006")
+    def _connection_lost_error(self, error: object) -> NetworkError:
+        return NetworkError(f"the connection to the publisher was lost: {_first_line(error)}", "08006")
 
     async def receive(self, seconds: float) -> list[bytes] | None:
         """Return the next messages of a COPY or stream.
@@ -141,18 +141,18 @@ class LibpqUpstream:
         """
         try:
             await unpatched.sleep(0)  # a source that is never idle must not starve the event loop
-            while (found := self._here()) == []:
+            while (messages := self._buffered_messages()) == []:
                 self._libpq.consume_input()
-                if (found := self._here()) != [] or not seconds or not await self._ready(seconds):
+                if (messages := self._buffered_messages()) != [] or not seconds or not await self._wait_ready(seconds):
                     break
-            if found is None:
-                self._streams = False
+            if messages is None:
+                self._is_streaming = False
                 await self._results()
         except self._error as error:
-            raise self._lost(error) from None
-        return found
+            raise self._connection_lost_error(error) from None
+        return messages
 
-    def _here(self) -> list[bytes] | None:
+    def _buffered_messages(self) -> list[bytes] | None:
         """Return the messages that libpq has buffered, or None at the end."""
         take, size = self._libpq.get_copy_data, 0
         found: list[bytes] = []
@@ -171,13 +171,13 @@ class LibpqUpstream:
         It is dropped if no stream is active or the connection is broken.
         """
         try:
-            if self._streams:
+            if self._is_streaming:
                 self._libpq.put_copy_data(message)
                 self._libpq.flush()
         except self._error:
-            self._streams = False  # `receive` reports the error
+            self._is_streaming = False  # `receive` reports the error
 
-    async def _ready(self, seconds: float | None, *, writing: bool = False) -> bool:
+    async def _wait_ready(self, seconds: float | None, *, writing: bool = False) -> bool:
         loop, socket, ready = asyncio.get_running_loop(), self._libpq.socket, Signal()
         (loop.add_writer if writing else loop.add_reader)(socket, ready.send)
         try:
@@ -187,7 +187,7 @@ class LibpqUpstream:
 
     def close(self) -> None:
         """Close the connection."""
-        self._streams = False
+        self._is_streaming = False
         self._libpq.finish()
 
 

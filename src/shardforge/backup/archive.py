@@ -246,7 +246,7 @@ class Archive:
         """Whether the destination still has this archive's header."""
         return await read_header(self.place) == self.header
 
-    async def keep_header(self) -> None:
+    async def ensure_header_copies(self) -> None:
         """Write any missing copies of the header, including those that full backups of earlier releases lack."""
         await check_header(self.place, self.header)
         survey = await self.remembered()
@@ -293,14 +293,14 @@ class Archive:
             has_newest = bool(survey.usable) and survey.usable[-1].until >= last.usable[-1].until
             if has_newest and survey.unusable.keys() <= last.unusable.keys():
                 return survey
-        before, self._listed_until = self._listed_until, _newest_in(last)  # so that other tasks skip the listing
+        before, self._listed_until = self._listed_until, _newest_timestamp(last)  # so that other tasks skip the listing
         try:
             await self._look(Scope())
         except BaseException:
             self._listed_until = before
             raise
         survey = await self.remembered()
-        self._listed_until = _newest_in(survey)
+        self._listed_until = _newest_timestamp(survey)
         return survey
 
     async def recent(self) -> Survey:
@@ -319,15 +319,15 @@ class Archive:
 
     async def folder_among_new(self, backup: str) -> Folder | None:
         """Like `folder`, but the listing also covers all folders after the newest known backup."""
-        await self._look(Scope(min(backup, id_of(Timestamp(_newest_in(await self.remembered()) + 1)))))
+        await self._look(Scope(min(backup, id_of(Timestamp(_newest_timestamp(await self.remembered()) + 1)))))
         return self._listing.folders.get(backup)
 
-    def is_long_unlisted(self, now: Timestamp) -> bool:
+    def is_listing_overdue(self, now: Timestamp) -> bool:
         """Whether a complete listing is overdue. With short backup intervals, background work lists before that."""
         return 0 < self._listed_until <= now - 2 * RELIST_SECONDS * 1_000_000
 
     def _is_stale(self, survey: Survey) -> bool:
-        return _newest_in(survey) - self._listed_until >= RELIST_SECONDS * 1_000_000
+        return _newest_timestamp(survey) - self._listed_until >= RELIST_SECONDS * 1_000_000
 
     async def remembered(self) -> Survey:
         """Return a survey of the cached listing, without accessing the destination."""
@@ -345,36 +345,36 @@ class Archive:
         """
         is_one = scope.first == scope.last
         listing = partial(self.place.names, *((scope.first, "") if is_one else ("", scope.first)))
-        before = [folder for name, folder in self._listing.folders.items() if scope.has(name)]
-        faults = {name for folder in before for name in folder.faults}
+        previous = [folder for name, folder in self._listing.folders.items() if scope.has(name)]
+        faults = {name for folder in previous for name in folder.faults}
         names = await listing()
         if not is_one:
             self.listed_claim = await self.run(partial(last_claim_in, names))
         for _ in range(_LISTINGS_MAX):
             listed = await self.run(partial(by_folder, names))
-            read = await self._manifests(listed, before)
+            read = await self._manifests(listed, previous)
             found = await self.run(partial(_folders, listed, read))
-            seen = {name for folder in found.values() for name in folder.faults}
+            seen_faults = {name for folder in found.values() for name in folder.faults}
             # A manifest that disappeared after the listing may have been merged into a backup that is not listed yet.
-            if (seen <= faults and None not in read.values()) or names == (later := await listing()):
+            if (seen_faults <= faults and None not in read.values()) or names == (later := await listing()):
                 return found
-            names, before, faults = later, list(found.values()), faults | seen
+            names, previous, faults = later, list(found.values()), faults | seen_faults
         raise StorageError(f"could not list the backups: they changed during each of {_LISTINGS_MAX} attempts")
 
     async def _manifests(self, listed: Mapping[str, Names], before: Sequence[Folder]) -> dict[str, Backup | str | None]:
         """Read the manifests that are new or whose size has changed. Only corruption changes a manifest."""
-        known = {
+        cached = {
             (f"{backup.folder}/manifest", folder.names.sizes[f"{backup.folder}/manifest"]): backup
             for folder in before
             for backup in folder.backups
         }
         read: dict[str, Backup | str | None] = {
-            name: known.get((name, names.sizes[name])) for names in listed.values() for name in names.manifests
+            name: cached.get((name, names.sizes[name])) for names in listed.values() for name in names.manifests
         }
         new = sorted(name for name, found in read.items() if found is None)
         for start in range(0, len(new), _READ_AT_ONCE):
-            some = new[start : start + _READ_AT_ONCE]
-            read.update(zip(some, await gather(*map(self._manifest, some)), strict=True))
+            batch = new[start : start + _READ_AT_ONCE]
+            read.update(zip(batch, await gather(*map(self._manifest, batch)), strict=True))
         return read
 
     async def _manifest(self, name: str) -> Backup | str | None:
@@ -445,12 +445,12 @@ class Archive:
 
     async def index(self, name: str, size: int) -> FileIndex:
         """Read the index of a file. Raises StorageError XX001."""
-        if size < blocks.END_BYTES:
+        if size < blocks.FOOTER_BYTES:
             raise blocks.damaged(name)
         start = max(0, size - _TAIL_BYTES)
         tail = await self.place.part(name, start, size - start)
-        position, length, crc = blocks.index_place(tail[-blocks.END_BYTES :], name)
-        if position + length + blocks.END_BYTES != size:
+        position, length, crc = blocks.parse_footer(tail[-blocks.FOOTER_BYTES :], name)
+        if position + length + blocks.FOOTER_BYTES != size:
             raise blocks.damaged(name)
         if position >= start:
             stored = tail[position - start : position - start + length]
@@ -469,7 +469,7 @@ class Archive:
         return await self.run(partial(blocks.packed_block, self.codec, stored, block, name))
 
 
-def _newest_in(survey: Survey | None) -> Timestamp:
+def _newest_timestamp(survey: Survey | None) -> Timestamp:
     return survey.usable[-1].until if survey is not None and survey.usable else Timestamp(0)
 
 
@@ -492,17 +492,17 @@ def _folders(listed: Mapping[str, Names], read: Mapping[str, Backup | str | None
 
 def _survey(listed: Mapping[str, Folder]) -> Survey:
     """Decide which of the backups whose manifests were read are usable."""
-    found = [backup for name in sorted(listed) for backup in listed[name].backups]
+    backups = [backup for name in sorted(listed) for backup in listed[name].backups]
     faults = {name: why for folder in listed.values() for name, why in folder.faults.items()}
-    whole = [with_lineage(backup, found) for backup in found if backup.folder not in faults]
-    hidden = superseded(found, _linked(whole))
+    intact = [with_lineage(backup, backups) for backup in backups if backup.folder not in faults]
+    hidden = superseded(backups, _linked(intact))
     folders = {backup.folder for backup in hidden}
-    usable = _linked([backup for backup in whole if backup.folder not in folders])
+    usable = _linked([backup for backup in intact if backup.folder not in folders])
     folders.update(backup.folder for backup in usable)
-    there = {name.partition("/")[0] for name in (*faults, *(backup.id for backup in found))}
-    for backup in whole:
+    existing_ids = {name.partition("/")[0] for name in (*faults, *(backup.id for backup in backups))}
+    for backup in intact:
         if backup.folder not in folders:
-            fault = "cannot be restored" if backup.base in there else "is missing"
+            fault = "cannot be restored" if backup.base in existing_ids else "is missing"
             faults[backup.folder] = f"backup {backup.base} {fault}, which {backup.id} continues"
     folders.update(backup.id for backup in usable)  # a merged backup stays usable if its last part is corrupt
     return Survey(usable, {name: why for name, why in sorted(faults.items()) if name not in folders}, hidden, listed)
@@ -517,9 +517,9 @@ def _linked(backups: Sequence[Backup]) -> list[Backup]:
     """
     linked: list[Backup] = []
     ids: set[str] = set()
-    beside = sorted((backup for backup in backups if backup.beside), key=lambda backup: -backup.until)
+    concurrent_fulls = sorted((backup for backup in backups if backup.beside), key=lambda backup: -backup.until)
     for backup in sorted(backups, key=lambda backup: backup.after):
-        base = backup.base and next((full.id for full in beside if _goes_on_from(backup, full)), backup.base)
+        base = backup.base and next((full.id for full in concurrent_fulls if _can_build_on(backup, full)), backup.base)
         if base and base not in ids:
             base = next((one.id for one in linked if one.cluster == backup.cluster and one.stands_for(base)), "")
             if not base:
@@ -529,7 +529,7 @@ def _linked(backups: Sequence[Backup]) -> list[Backup]:
     return sorted(linked, key=lambda backup: backup.until)
 
 
-def _goes_on_from(backup: Backup, full: Backup) -> bool:
+def _can_build_on(backup: Backup, full: Backup) -> bool:
     """Whether `full` can be the base of `backup` without the loss of a recovery point.
 
     The cluster id alone does not prove this, because a copy of the cluster has the same id.

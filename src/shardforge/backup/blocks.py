@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 FILE_BYTES: Final = limits.declare(__name__, "FILE_BYTES", 24 << 20, small=1500)
 """A file ends with the block that reaches this size. The limit keeps a file within memory that the heap reuses."""
-_END: Final = struct.Struct(">QII4s")
+_FOOTER: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
 _NONCE_BYTES: Final = 12
 _KEY_LABEL: Final = re.compile(rb"key ([0-9a-f]{8})\n")
@@ -186,17 +186,17 @@ class FileWriter:
         """Return the complete file, with its index and footer."""
         contents = FileIndex(tuple(self._blocks), cursor, start)
         index = self._codec.seal(msgspec.msgpack.encode(contents), f"{self.where}:index")
-        return b"".join((*self._parts, index, _END.pack(self.size, len(index), crc_of(index), _MAGIC)))
+        return b"".join((*self._parts, index, _FOOTER.pack(self.size, len(index), crc_of(index), _MAGIC)))
 
 
-END_BYTES: Final = _END.size
+FOOTER_BYTES: Final = _FOOTER.size
 
 
-def index_place(end: bytes, where: str) -> tuple[int, int, int]:
+def parse_footer(footer: bytes, where: str) -> tuple[int, int, int]:
     """Parse a file's footer into the offset, length and checksum of the index. Raises StorageError XX001."""
-    if len(end) != END_BYTES or not end.endswith(_MAGIC):
+    if len(footer) != FOOTER_BYTES or not footer.endswith(_MAGIC):
         raise damaged(where)
-    position, length, crc, _ = _END.unpack(end)
+    position, length, crc, _ = _FOOTER.unpack(footer)
     return position, length, crc
 
 

@@ -35,15 +35,15 @@ class LentType(NamedTuple):
     meaning: str
 
 
-def lent_types(inside: CatalogSnapshot, lent: Iterable[int]) -> tuple[LentType, ...]:
+def lent_types(snapshot: CatalogSnapshot, lent: Iterable[int]) -> tuple[LentType, ...]:
     """Return the types among `lent` that DDL can alter, including the types that they are composed of."""
     found: dict[int, LentType] = {}
-    waiting = list(lent)
-    while waiting:
-        oid = waiting.pop()
-        if oid not in found and (known := _changeable_type(inside, oid)) is not None:
-            found[oid] = LentType(inside.database.id, oid, repr(meaning_of(known)))
-            waiting += [below for used in _types_in(known) for below in type_below(used)]
+    pending = list(lent)
+    while pending:
+        oid = pending.pop()
+        if oid not in found and (descriptor := _changeable_type(snapshot, oid)) is not None:
+            found[oid] = LentType(snapshot.database.id, oid, repr(meaning_of(descriptor)))
+            pending += [below for used in _types_in(descriptor) for below in type_below(used)]
     return tuple(found.values())
 
 
@@ -53,37 +53,37 @@ def _types_in(found: Domain | RowType) -> list[int]:
     return [oid for column in fields_of(found) for oid in (column.type_oid, column.domain)]
 
 
-def _changeable_type(inside: CatalogSnapshot, oid: int) -> Domain | RowType | None:
-    found = inside.type_by_id(oid)
-    return found if isinstance(found, Domain) else inside.row_type(oid)
+def _changeable_type(snapshot: CatalogSnapshot, oid: int) -> Domain | RowType | None:
+    found = snapshot.type_by_id(oid)
+    return found if isinstance(found, Domain) else snapshot.row_type(oid)
 
 
-async def hold_lent_types(catalog: CatalogStore, owner: LockOwner, types: Iterable[LentType]) -> None:
+async def lock_lent_types(catalog: CatalogStore, owner: LockOwner, types: Iterable[LentType]) -> None:
     """Lock the types, and raise 42704 if one has changed since the plan was made (rule R12).
 
     DDL cannot see the restored rows until the restore commits, so it neither checks nor converts them.
     """
     for database, oid, meaning in types:
-        await _hold(catalog, owner, database, oid)
-        inside = catalog.snapshot_of(database)
-        found = None if inside is None else _changeable_type(inside, oid)
+        await _lock_object(catalog, owner, database, oid)
+        snapshot = catalog.snapshot_of(database)
+        found = None if snapshot is None else _changeable_type(snapshot, oid)
         if found is None or repr(meaning_of(found)) != meaning:
             message = "a type that the restored rows need was changed or dropped meanwhile"
             raise QueryError(message, "42704", hint="Retry the restore.")
 
 
-async def hold_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequence[Change]) -> None:
+async def lock_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequence[Change]) -> None:
     """Lock the existing objects that restored ones refer to, so that none is dropped until `owner` unlocks.
 
     Raises QueryError 42704 or 3D000 if one was dropped since the plan was made, and 0A000 for a link to one.
     """
     for (database, oid), user in (await run_preemptible(_borrowed, changes)).items():
-        await _hold(catalog, owner, database, oid)
+        await _lock_object(catalog, owner, database, oid)
         if _living(catalog, database, oid) is None:
             raise QueryError(f'an object that "{user}" needs was dropped meanwhile', "42704", hint="Retry the restore.")
 
 
-async def _hold(catalog: CatalogStore, owner: LockOwner, database: int, oid: int) -> None:
+async def _lock_object(catalog: CatalogStore, owner: LockOwner, database: int, oid: int) -> None:
     found = _living(catalog, database, oid)
     if found is not None:
         key = lock_key(KIND_OF[type(found)], found.id, database)
@@ -96,18 +96,18 @@ def _borrowed(changes: Sequence[Change]) -> dict[tuple[int, int], str]:
     Roles have database 0.
     """
     named = [(change, change.descriptor.name, references(change.descriptor)) for change in changes if change.descriptor]
-    made = {oid for _, _, found in named for kind, oid in found if kind is Kind.OWN}
+    made = {oid for _, _, refs in named for kind, oid in refs if kind is Kind.OWN}
     borrowed = {}
-    for change, name, found in named:
-        is_whole = not change.database_id or change.database_id in made
-        for kind, oid in found if is_whole else [*found, Reference(Kind.PLACE, change.database_id)]:
+    for change, name, refs in named:
+        is_whole_database = not change.database_id or change.database_id in made
+        for kind, oid in refs if is_whole_database else [*refs, Reference(Kind.PLACE, change.database_id)]:
             if oid in made or kind in (Kind.FORMER, Kind.MENTIONED) or (is_built_in(oid) and oid != PUBLIC_SCHEMA):
                 continue
             if kind is Kind.LINK:
                 raise unsupported(f'restoring "{name}" without an object that it is a part of')
             if kind in ROLES:
                 borrowed[0, oid] = name
-            elif not is_whole:  # a restore of a whole database includes everything that its objects refer to
+            elif not is_whole_database:  # a restore of a whole database includes everything that its objects refer to
                 borrowed[change.database_id, oid] = name
     return borrowed
 
@@ -120,16 +120,16 @@ def _living(catalog: CatalogStore, database_id: int, oid: int) -> Descriptor | N
     raise QueryError("the database to restore into was dropped meanwhile", "3D000")
 
 
-def _holder(inside: CatalogSnapshot, oid: int) -> Descriptor | None:
+def _holder(snapshot: CatalogSnapshot, oid: int) -> Descriptor | None:
     found = (
-        inside.role_by_id(oid)
-        or inside.schema_by_id(oid)
-        or inside.type_by_id(oid)
-        or inside.row_type(oid)
-        or inside.routines.stored(oid)
-        or inside.objects.get(oid)
-        or inside.extensions.owner_of(oid)
-        or inside.relations_by_id.get(oid)
+        snapshot.role_by_id(oid)
+        or snapshot.schema_by_id(oid)
+        or snapshot.type_by_id(oid)
+        or snapshot.row_type(oid)
+        or snapshot.routines.stored(oid)
+        or snapshot.objects.get(oid)
+        or snapshot.extensions.owner_of(oid)
+        or snapshot.relations_by_id.get(oid)
     )
-    index = None if found else inside.relation_by_id(oid)
+    index = None if found else snapshot.relation_by_id(oid)
     return index.table if isinstance(index, IndexRelation) else found

@@ -28,7 +28,7 @@ from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.messages import Packed, PagesRequest, Renumbered, RestoreRequest
-from shardforge.sql.bulk.restored_pages import Marks, new_marks, new_rows, size_of
+from shardforge.sql.bulk.restored_pages import Marks, new_rows, renumbered_marks, size_of
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.storage.engine import Pair
@@ -40,7 +40,7 @@ PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 4 << 20, small=600)
 IDLE_SECONDS: Final = 30.0
 READ_PAGE: Final = Method("backup.page", tuple[Wanted, bytes], list[Page], 15.0)
 """The response is empty if no worker on that node can read the page."""
-_OF_THIS_NODE: Final = ("58000", "58030")
+_NODE_LOCAL_SQLSTATES: Final = ("58000", "58030")
 """The SQLSTATEs of failures that are local to this node: a worker has exited, or a disk has failed."""
 
 log = logging.getLogger("shardforge.backup")
@@ -95,17 +95,17 @@ class FilePages:
         """Serve pages of the shards that this process leads, to processes that have no replica of them."""
         self._coordinator.membership.calls.answer(READ_PAGE, self._on_read)
 
-    async def _on_read(self, _sender: int, asked: tuple[Wanted, bytes]) -> list[Page]:
-        page = await self._read_here(*asked)
+    async def _on_read(self, _sender: int, request: tuple[Wanted, bytes]) -> list[Page]:
+        page = await self._read_here(*request)
         return [] if page is None else [page]
 
     async def read(self, wanted: Wanted, cursor: bytes) -> Page | None:
         """Return the page at a cursor, or None if it should be read without a worker. Raises like `History.page`."""
-        place = HistoryCursor.of(cursor)
-        if place.is_end:
+        position = HistoryCursor.of(cursor)
+        if position.is_end:
             return None
-        shard = self._coordinator.router.shard_of(place.key)
-        if wanted.after and place == HistoryCursor(shard.descriptor.span.start):
+        shard = self._coordinator.router.shard_of(position.key)
+        if wanted.after and position == HistoryCursor(shard.descriptor.span.start):
             # Most shards have few changes, so an incremental backup reads a shard's first page without a worker.
             return None
         return await self._read_here(wanted, cursor) or await self._read_at_leader(shard, wanted, cursor)
@@ -137,36 +137,36 @@ class FilePages:
                 raise
             log.debug("reading a backup page without a worker: %s", error)
             return None
-        behind = HistoryCursor.of(packed.behind)
-        if behind.version:
-            await self._waiting.keep((wanted, behind.cursor), work)
+        next_position = HistoryCursor.of(packed.behind)
+        if next_position.version:
+            await self._waiting.keep((wanted, next_position.cursor), work)
         else:
             await work.close()
-        end = await self._history.checked(wanted, [], behind)
+        end = await self._history.checked(wanted, [], next_position)
         return Page(packed.data, packed.count, packed.first, packed.last, end.cursor, end.passed, packed.count > 0)
 
-    async def _begin(self, wanted: Wanted, place: HistoryCursor) -> Work | None:
-        if place.is_end or not await self._history.is_applied(wanted.until):
+    async def _begin(self, wanted: Wanted, position: HistoryCursor) -> Work | None:
+        if position.is_end or not await self._history.is_applied(wanted.until):
             return None
-        shard = self._coordinator.router.shard_of(place.key)
+        shard = self._coordinator.router.shard_of(position.key)
         replica = self._coordinator.client.host.find(shard.id)
         if replica is None or not replica.is_whole or not self._chooser.choose("backup", replica.machine.size_bytes):
             return None
         work = await self._workers.take()
-        if await undone_by(self._give_copy(work, shard, wanted, place), work.close):
+        if await undone_by(self._start_on_checkpoint(work, shard, wanted, position), work.close):
             return work
         await work.close()
         return None
 
-    async def _give_copy(self, work: Work, shard: Shard, wanted: Wanted, place: HistoryCursor) -> bool:
+    async def _start_on_checkpoint(self, work: Work, shard: Shard, wanted: Wanted, position: HistoryCursor) -> bool:
         path, end = work.folder / "copy", HistoryCursor(shard.descriptor.span.end)
         try:
             if not await self._coordinator.copies.checkpoints.make(shard, (), wanted.until, path):
                 return False
         except MovedError:
             return False
-        span, decided = (place.engine_key, end.engine_key), place.dealt_with(wanted.since)
-        await work.begin(PagesRequest(str(path), *span, end.cursor, place.key, decided, *wanted, PAGE_BYTES))
+        span, decided = (position.engine_key, end.engine_key), position.decided_key(wanted.since)
+        await work.begin(PagesRequest(str(path), *span, end.cursor, position.key, decided, *wanted, PAGE_BYTES))
         return True
 
 
@@ -182,12 +182,12 @@ class FileIngest:
         self._workers = workers
         self._chooser = Chooser(workers)
         self._waiting = _Waiting()
-        self._turn = asyncio.Lock()
+        self._page_lock = asyncio.Lock()
         """Serializes the pages, which arrive concurrently but share one worker."""
-        self._came: dict[int, int] = {}
+        self._received_bytes: dict[int, int] = {}
         """The bytes that this node has received, per restore attempt."""
 
-    def is_worth_files(self, size: int) -> bool:
+    def justifies_worker(self, size: int) -> bool:
         """Whether a backup of this size may have enough rows to justify a worker."""
         return size >= self._chooser.threshold("restore")
 
@@ -199,19 +199,19 @@ class FileIngest:
         `check` is called once the write has its timestamp, and raises if the restore has ended.
         """
         size = size_of(data)
-        came = self._came[attempt] = self._came.get(attempt, 0) + size
-        waits = self._turn.locked() or self._waiting.has(attempt) or self.is_worth_files(size)
-        if not self._chooser.choose("restore", came, waits=waits):
-            return await self._write_here(await self._workers.blocking.run(lambda: new_rows(data, keys)), check)
+        received = self._received_bytes[attempt] = self._received_bytes.get(attempt, 0) + size
+        waits = self._page_lock.locked() or self._waiting.has(attempt) or self.justifies_worker(size)
+        if not self._chooser.choose("restore", received, waits=waits):
+            return await self._write_directly(await self._workers.blocking.run(lambda: new_rows(data, keys)), check)
         try:
             return await self._write(attempt, plan, keys, data, check)
         except StorageError as error:
-            if error.sqlstate not in _OF_THIS_NODE:
+            if error.sqlstate not in _NODE_LOCAL_SQLSTATES:
                 raise
             # Makes the client resend the page, perhaps to another node.
             raise NetworkError(error.message, "08006") from error
 
-    async def _write_here(self, writes: list[Pair], check: Callable[[], Awaitable[None]]) -> int:
+    async def _write_directly(self, writes: list[Pair], check: Callable[[], Awaitable[None]]) -> int:
         async def store() -> None:
             async with moment(self._coordinator, [(writes[0][0], writes[-1][0])]) as now:
                 await check()
@@ -224,50 +224,50 @@ class FileIngest:
     async def _write(
         self, attempt: int, plan: Plan, keys: Keys, data: bytes, check: Callable[[], Awaitable[None]]
     ) -> int:
-        ahead = new_marks(data, keys)
-        async with self._turn:
-            kept = self._waiting.take(attempt)
-            if kept is None and not self._workers.available:
+        marks = renumbered_marks(data, keys)
+        async with self._page_lock:
+            idle_job = self._waiting.take(attempt)
+            if idle_job is None and not self._workers.available:
                 raise StorageError("all workers of the node are busy", NO_WORKER, hint="Run the restore again later.")
-            work = kept or await self._workers.take()
+            work = idle_job or await self._workers.take()
 
             async def store() -> int:
-                if kept is None:
+                if idle_job is None:
                     await work.begin(
                         RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain, keys.left_out, plan.regs)
                     )
-                await self._make_room(ahead)
+                await self._make_room(marks)
                 return await self._store(work, data, check)
 
             count = await undone_by(store(), work.close)
             await self._waiting.keep(attempt, work)
         return count
 
-    async def _make_room(self, ahead: Marks) -> None:
+    async def _make_room(self, marks: Marks) -> None:
         """Ask for the page's shard to be split before it is filled. A later split would rewrite all its files."""
         try:
-            if len(ahead) > 1:
-                await self._announce(ahead)
+            if len(marks) > 1:
+                await self._announce(marks)
         except DatabaseError as error:
             log.debug("could not announce the rows of a restore: %s", error)
 
     async def _store(self, work: Work, data: bytes, check: Callable[[], Awaitable[None]]) -> int:
-        taken: Renumbered = await work.call("take", data, kind=Renumbered)
-        if taken.fault:
-            raise NetworkError(taken.fault)
-        spans = [] if taken.span is None else [taken.span]
+        renumbered: Renumbered = await work.call("take", data, kind=Renumbered)
+        if renumbered.fault:
+            raise NetworkError(renumbered.fault)
+        spans = [] if renumbered.span is None else [renumbered.span]
 
         async def link() -> None:
             async with moment(self._coordinator, spans) as now:
                 await check()
                 await now.link(work.blocking, await work.write(now.timestamp, now.boundaries))
-                await now.write(taken.large)
+                await now.write(renumbered.large)
 
         if spans:
             await repeated(self._coordinator, link)
-        return taken.count
+        return renumbered.count
 
     def forget(self, attempt: int) -> None:
         """Release the resources of a restore attempt that has ended."""
-        self._came.pop(attempt, None)
+        self._received_bytes.pop(attempt, None)
         self._waiting.end(attempt)

@@ -29,7 +29,7 @@ from shardforge.ids import Timestamp
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
-from shardforge.txn.feeds.protected_timestamps import OF_SLOT
+from shardforge.txn.feeds.protected_timestamps import SLOT_PREFIX
 
 NO_WORKER = "53400"
 """The SQLSTATE with which a node rejects a page while all its workers are busy. The client keeps retrying."""
@@ -42,24 +42,24 @@ PAGE_BYTES = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=300)
 """A page ends with the pair that reaches this size."""
 
 
-def full_protection(place: str) -> str:
+def full_protection(destination_id: str) -> str:
     """Return the name of the protected timestamp for the changes since a destination's last full backup."""
-    return f"{place}=full"
+    return f"{destination_id}=full"
 
 
-def newest_protection(place: str) -> str:
+def newest_protection(destination_id: str) -> str:
     """Return the name under which the cluster records its newest backup, before the manifest is written."""
-    return f"{place}=newest"
+    return f"{destination_id}=newest"
 
 
-def scheduled_protection(place: str) -> str:
+def scheduled_protection(destination_id: str) -> str:
     """Return the name prefix of the protected timestamps of the controller's backup attempts."""
-    return f"{place}+scheduled-"
+    return f"{destination_id}+scheduled-"
 
 
-def beside_protection(place: str) -> str:
+def beside_protection(destination_id: str) -> str:
     """Like `scheduled_protection`, for concurrent full backups, which outlast many incremental attempts."""
-    return f"{scheduled_protection(place)}full-"
+    return f"{scheduled_protection(destination_id)}full-"
 
 
 def renewed(name: str, since: Timestamp, old: ProtectedTimestamp, new: ProtectedTimestamp) -> ProtectedTimestamp:
@@ -91,7 +91,7 @@ class DestinationState(NamedTuple):
 def backups_in(protected: Mapping[str, ProtectedTimestamp], timeline: Timeline) -> list[DestinationState]:
     """Return the state of each destination for which the cluster has a protected timestamp."""
     found = []
-    for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(OF_SLOT)}):
+    for place in sorted({re.split("[+=]", name)[0] for name in protected if not name.startswith(SLOT_PREFIX)}):
         last, full = protected.get(place), protected.get(full_protection(place))
         rows = (last, protected.get(newest_protection(place)), full)
         times = [0 if one is None else timeline.time_of(one.timestamp) for one in rows]

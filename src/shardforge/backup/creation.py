@@ -90,9 +90,9 @@ async def create(
     - `in_series`: the caller runs the slow work, `finish_full` and pruning, concurrently with its backups.
     - `on_full`: called when a full backup is started and left for `finish_full` to complete.
     """
-    asked = Asked(full or take_over, take_over, keep_seconds, scheduled, in_series, FULL_SECONDS)
-    with ExitStack() as ending:
-        return await _Attempt(cluster, archive, asked, progress, ending).make(on_full)
+    options = Asked(full or take_over, take_over, keep_seconds, scheduled, in_series, FULL_SECONDS)
+    with ExitStack() as exit_stack:
+        return await _Attempt(cluster, archive, options, progress, exit_stack).make(on_full)
 
 
 class _Attempt:
@@ -100,7 +100,7 @@ class _Attempt:
 
     def __init__(self, cluster: Cluster, archive: Archive, asked: Asked, progress: Progress, ending: ExitStack) -> None:
         self._cluster, self._archive, self._asked = cluster, archive, asked
-        self._progress, self._ending = progress, ending
+        self._progress, self._exit_stack = progress, ending
         self._name = name = archive.header.place
         self._hold = (scheduled_protection(name) if asked.scheduled else f"{name}+") + archive.token()
         """The name of this attempt's protected timestamp.
@@ -109,12 +109,12 @@ class _Attempt:
         """
 
     async def make(self, on_full: Callable[[], None]) -> Backup:
-        cluster, archive, asked = self._cluster, self._archive, self._asked
+        cluster, archive, options = self._cluster, self._archive, self._asked
         began = asyncio.get_running_loop().time()
-        survey = archive.warned(await (archive.survey() if asked.take_over else archive.recent()))
-        held, has_changes = await holds.hold_present(cluster, self._hold, wants_changes=bool(asked.keep_seconds))
+        survey = archive.warned(await (archive.survey() if options.take_over else archive.recent()))
+        held, has_changes = await holds.hold_present(cluster, self._hold, wants_changes=bool(options.keep_seconds))
         try:
-            facts = await self._facts(survey, held, has_changes=has_changes)
+            facts = await self._gather_facts(survey, held, has_changes=has_changes)
             draft = await self._choose(facts, on_full)
         except QueryError:
             await patient(lambda: cluster.release(self._hold))
@@ -126,23 +126,23 @@ class _Attempt:
         newest = newest_protection(self._name)
         await patient(lambda: cluster.keep(newest, backup.until, DELETIONS_SECONDS, versions=False))
         await archive.write(f"{draft.id}/manifest", backup)
-        left = facts.held.keep_seconds or draft.started.keep_seconds
-        await holds.keep_for_next(cluster, archive, backup, asked.keep_seconds, left)
-        await _tidy(cluster, archive, draft)
+        inherited_seconds = facts.held.keep_seconds or draft.started.keep_seconds
+        await holds.keep_for_next(cluster, archive, backup, options.keep_seconds, inherited_seconds)
+        await _clean_up(cluster, archive, draft)
         return backup
 
-    async def _facts(self, survey: Survey, held: Held, *, has_changes: bool) -> Facts:
+    async def _gather_facts(self, survey: Survey, held: Held, *, has_changes: bool) -> Facts:
         """Record this cluster as the destination's owner, and reconcile its protected timestamps with the listing."""
-        cluster, archive, asked = self._cluster, self._archive, self._asked
-        claim, lineage = await admit(archive, survey.usable, held, take_over=asked.take_over)
+        cluster, archive, options = self._cluster, self._archive, self._asked
+        claim, lineage = await admit(archive, survey.usable, held, take_over=options.take_over)
         # Another backup may have finished before the hold, and files may have disappeared during a long interval.
-        if not decisions.has_all(survey, held) or archive.is_long_unlisted(held.timestamp):
+        if not decisions.has_all(survey, held) or archive.is_listing_overdue(held.timestamp):
             survey = await archive.survey()
-        may_adopt = asked.keep_seconds and not asked.full
-        if may_adopt and await holds.adopt(cluster, archive, survey, held, asked.keep_seconds):
+        may_adopt = options.keep_seconds and not options.full
+        if may_adopt and await holds.adopt(cluster, archive, survey, held, options.keep_seconds):
             held, has_changes = await holds.hold_present(cluster, self._hold, wants_changes=True)
-        await holds.adopt_beside(cluster, archive, survey, held)
-        unfinished = await _unfinished(archive, survey, held.cluster if asked.scheduled else None)
+        await holds.adopt_concurrent_full(cluster, archive, survey, held)
+        unfinished = await _unfinished(archive, survey, held.cluster if options.scheduled else None)
         return Facts(held, has_changes, claim, lineage, archive.codec.key, survey.usable, unfinished, archive.damaged)
 
     async def _choose(self, facts: Facts, on_full: Callable[[], None]) -> _Draft:
@@ -153,15 +153,15 @@ class _Attempt:
             match step := decisions.next_step(self._asked, facts):
                 case Refuse(_, started):
                     # Pass our hold's name, so as not to renew the other backup's hold.
-                    if await holds.still_held(cluster, replace(started, hold=self._hold)):
+                    if await holds.renew_hold(cluster, replace(started, hold=self._hold)):
                         raise QueryError(f"process {started.process} is making a backup at this destination", "55006")
                 case Begin():
                     return await self._begin(step, facts, on_full)
                 case Resume(name, started):
-                    if draft := await _resumed(cluster, archive, name, self._signed(started), self._progress):
-                        _note_making(archive, name, self._ending)
+                    if draft := await _resumed(cluster, archive, name, self._with_maker(started), self._progress):
+                        _mark_in_progress(archive, name, self._exit_stack)
                         await patient(lambda: cluster.release(self._hold))
-                        await _sign(archive, name, draft.started)
+                        await _record_maker(archive, name, draft.started)
                         return draft
                     await archive.discard_unfinished(name)
                 case Discard(name):
@@ -171,13 +171,13 @@ class _Attempt:
     async def _begin(self, step: Begin, facts: Facts, on_full: Callable[[], None]) -> _Draft:
         cluster, archive = self._cluster, self._archive
         # An unfinished full backup may be listed only because deletion is forbidden, so check that its hold exists.
-        if step.is_full_due and not (step.begun_full and await holds.still_held(cluster, step.begun_full)):
+        if step.is_full_due and not (step.begun_full and await holds.renew_hold(cluster, step.begun_full)):
             on_full()
-            self._ending.enter_context(holds.renewed(cluster, await self._begin_full(step.started)))
+            self._exit_stack.enter_context(holds.renewed(cluster, await self._begin_full(step.started)))
             held, has_changes = await holds.hold_present(cluster, self._hold, wants_changes=True)
             step = decisions.new_backup(self._asked, facts._replace(held=held, has_changes=has_changes))
-        name, started = id_of(step.started.wanted.until), self._signed(replace(step.started, hold=self._hold))
-        _note_making(archive, name, self._ending)
+        name, started = id_of(step.started.wanted.until), self._with_maker(replace(step.started, hold=self._hold))
+        _mark_in_progress(archive, name, self._exit_stack)
         await archive.write(f"{name}/started", started)
         return _Draft(name, started, [], b"")
 
@@ -187,13 +187,13 @@ class _Attempt:
         hold = (beside_protection(self._name) if self._asked.scheduled else f"{self._name}+") + self._archive.token()
         started = replace(planned, wanted=Wanted(Timestamp(0), since, until), base="", hold=hold, beside=True)
         await patient(lambda: cluster.keep(hold, since, PROTECTION_SECONDS, versions=True))
-        await self._archive.write(f"{id_of(until)}/started", self._signed(started))
-        await holds.still_held(cluster, started)  # extend the hold, now that `started` refers to it
+        await self._archive.write(f"{id_of(until)}/started", self._with_maker(started))
+        await holds.renew_hold(cluster, started)  # extend the hold, now that `started` refers to it
         return started
 
-    def _signed(self, started: Started) -> Started:
-        asked = self._asked
-        return started.signed(self._archive.process, scheduled=asked.scheduled, by_command=not asked.in_series)
+    def _with_maker(self, started: Started) -> Started:
+        options = self._asked
+        return started.signed(self._archive.process, scheduled=options.scheduled, by_command=not options.in_series)
 
 
 async def finish_full(
@@ -212,7 +212,7 @@ async def finish_full(
     """
     began, survey = asyncio.get_running_loop().time(), await archive.known()
     unfinished = await _unfinished(archive, survey, newest.cluster if scheduled else None)
-    for name, started, is_wanted in decisions.left_fulls(unfinished, survey.usable, newest):
+    for name, started, is_wanted in decisions.pending_fulls(unfinished, survey.usable, newest):
         signed = started.signed(archive.process, scheduled=scheduled, by_command=False)
         draft = await _resumed(cluster, archive, name, signed, progress) if is_wanted else None
         if draft is None:
@@ -220,7 +220,7 @@ async def finish_full(
             if await archive.discard_unfinished(name) and is_wanted:
                 raise StorageError(f"backup {name} can no longer be finished, and will be restarted", "55000")
             continue
-        await _sign(archive, name, signed)
+        await _record_maker(archive, name, signed)
         draft = await _store(cluster, archive, draft, progress, on_file)
         await check_claim(archive, started.claim, started.cluster)
         backup = _manifest(draft, started.cluster, began, ())
@@ -228,8 +228,8 @@ async def finish_full(
         await archive.folder(name)
         # Else a backup command has made a later full backup.
         if decisions.last_full((await archive.remembered()).usable) == name:
-            await holds.tell_of_full(cluster, archive, backup)
-        await _tidy(cluster, archive, draft)
+            await holds.record_full_backup(cluster, archive, backup)
+        await _clean_up(cluster, archive, draft)
         return backup
     return None
 
@@ -245,7 +245,7 @@ async def _store(
         with holds.renewed(cluster, draft.started):
             draft = await _read_all(cluster, archive, draft, progress, on_file)
     except BaseException:  # give up ownership: the node keeps running, and the retry may go to another node
-        await _sign(archive, draft.id, replace(draft.started, process=NOBODY))
+        await _record_maker(archive, draft.id, replace(draft.started, process=NOBODY))
         raise
     await _complete(archive, draft)
     return draft
@@ -270,12 +270,12 @@ def _manifest(draft: _Draft, cluster: str, began: float, overlaps: tuple[Timesta
     )
 
 
-async def _tidy(cluster: Cluster, archive: Archive, draft: _Draft) -> None:
+async def _clean_up(cluster: Cluster, archive: Archive, draft: _Draft) -> None:
     await patient(lambda: cluster.release(draft.started.hold))
     await archive.discard([f"{draft.id}/started"])
 
 
-async def _sign(archive: Archive, name: str, started: Started) -> None:
+async def _record_maker(archive: Archive, name: str, started: Started) -> None:
     """Record which process is making the backup. Waits at most `SIGN_SECONDS`, and ignores failure."""
 
     async def write() -> None:
@@ -289,21 +289,21 @@ async def _sign(archive: Archive, name: str, started: Started) -> None:
         writing.cancel()
 
 
-def _note_making(archive: Archive, name: str, ending: ExitStack) -> None:
+def _mark_in_progress(archive: Archive, name: str, exit_stack: ExitStack) -> None:
     """Mark a backup as in progress, so that other tasks of this process leave it alone.
 
     A node can make backups for gRPC clients concurrently with scheduled ones.
     """
     archive.process.making.add(backup := (archive.header.place, name))
-    ending.callback(archive.process.making.discard, backup)
+    exit_stack.callback(archive.process.making.discard, backup)
 
 
 async def _unfinished(archive: Archive, survey: Survey, controls: str | None) -> dict[str, Unfinished]:
     """Return the unfinished backups of a survey. `controls` is the cluster's id if the caller is its controller."""
-    found, own = {}, archive.process
+    found, process = {}, archive.process
     for name, started in (await archive.unfinished(survey)).items():
-        is_making = (archive.header.place, name) in own.making
-        maker = Maker.GONE if started is None else maker_of(started, own, is_making=is_making, controls=controls)
+        is_making = (archive.header.place, name) in process.making
+        maker = Maker.GONE if started is None else maker_of(started, process, is_making=is_making, controls=controls)
         found[name] = Unfinished(started, maker, any(one.endswith(".sfb") for one in survey.folders[name].names.sizes))
     return found
 
@@ -324,7 +324,7 @@ async def _resumed(
         backup.stands_for(started.base) for backup in (await archive.survey(started.base)).usable
     ):
         return None
-    if not await holds.still_held(cluster, started):
+    if not await holds.renew_hold(cluster, started):
         return None
     by_number: dict[str, list[str]] = {}
     for file in sorted(file for file in sizes if file.endswith(".sfb")):
@@ -357,7 +357,7 @@ def _stem(backup: str, number: int) -> str:
 
 async def _complete(archive: Archive, draft: _Draft) -> None:
     """Store the header. Raises StorageError 55006 if another process has removed or replaced a needed file."""
-    await archive.keep_header()
+    await archive.ensure_header_copies()
     folder = await archive.folder_among_new(draft.id)
     sizes = {} if folder is None else folder.names.sizes
     for file in draft.files:
@@ -384,15 +384,15 @@ async def _read_all(
     if files and not cursor:
         return draft
     reuse_large_blocks()
-    coming = read(cursor)
+    next_page = read(cursor)
     try:
         while True:
             writer, start = FileWriter(archive.codec, f"{_stem(name, len(files) + 1)}{suffix}.sfb"), cursor
             while writer.size < FILE_BYTES:
-                page = await coming
+                page = await next_page
                 cursor = page.cursor
                 if cursor:
-                    coming = read(cursor)
+                    next_page = read(cursor)
                 if page.count:
                     block = page.data, page.first, page.last, page.count
                     await archive.run(partial(writer.add, *block, is_compressed=page.is_compressed))
@@ -408,4 +408,4 @@ async def _read_all(
                 gauge.end()
                 return _Draft(name, started, files, b"")
     finally:
-        coming.cancel()
+        next_page.cancel()

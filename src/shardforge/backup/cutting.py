@@ -30,7 +30,7 @@ Source = AsyncGenerator[tuple[Block, bytes]]
 """The blocks of one backup in key order, each with its compressed bytes."""
 Page = list[list[memoryview]]
 
-_LONG_LIST: Final = b"\xdd"
+_ARRAY32: Final = b"\xdd"
 """The MessagePack type byte of an array with a four-byte length."""
 _MARK_STEP: Final = 8
 """The gap between two marks (see `Outlook`) is their distance from the current page divided by this number."""
@@ -40,29 +40,29 @@ _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
 
 
 async def pages_of(
-    sources: Sequence[Source], run: Run, behind: bytes, page_bytes: int
+    sources: Sequence[Source], run: Run, after_key: bytes, page_bytes: int
 ) -> AsyncGenerator[tuple[Page, bytes]]:
-    """Yield the pages with the keys after `behind`, each with its last key. A key's versions stay in one page.
+    """Yield the pages with the keys after `after_key`, each with its last key. A key's versions stay in one page.
 
     The page size doubles until it reaches `page_bytes`, so that a restore records progress early.
     """
-    fronts = [_Front(source, run) for source in sources]
-    share = page_bytes // max(1, len(fronts) - 1)
+    readers = [_Front(source, run) for source in sources]
+    share = page_bytes // max(1, len(readers) - 1)
     try:
-        for front in fronts:
-            await front.advance()
-            await front.take(behind)
+        for reader in readers:
+            await reader.advance()
+            await reader.take(after_key)
         sent = 0
-        while any(front.last for front in fronts):
-            page: Page = [[] for _ in fronts]
+        while any(reader.last for reader in readers):
+            page: Page = [[] for _ in readers]
             size, high = 0, b""
-            while any(front.last for front in fronts) and (not size or size < min(sent, page_bytes)):
+            while any(reader.last for reader in readers) and (not size or size < min(sent, page_bytes)):
                 # The full backup has most of the bytes, so a page ends with one of its blocks, unless an incremental
                 # backup reaches its share of the page first.
-                ends = [fronts[0].last] + [await front.reach(share) for front in fronts[1:]]
+                ends = [readers[0].last] + [await reader.reach(share) for reader in readers[1:]]
                 high = min(filter(None, ends))
-                for blocks, front in zip(page, fronts, strict=True):
-                    taken = await front.take(high)
+                for blocks, reader in zip(page, readers, strict=True):
+                    taken = await reader.take(high)
                     blocks += taken
                     size += sum(map(unpacked_size, taken))
             yield page, high
@@ -80,16 +80,16 @@ class Outlook:
 
     def __init__(self, blocks: Sequence[Block]) -> None:
         self._keys = [mvcc.key_of(block.last) for block in blocks]
-        self._sums = list(accumulate((block.length for block in blocks), initial=0))
+        self._cumulative_sizes = list(accumulate((block.length for block in blocks), initial=0))
 
     def after(self, key: bytes) -> Marks:
         """Return `key` and increasingly sparse marks after it, in the format of `Blocks.ahead`."""
-        first = place = bisect_right(self._keys, key)
+        first = index = bisect_right(self._keys, key)
         marks = [(key, 0)]
-        while place < len(self._keys):
-            before, place = place, min(place + 1 + (place - first) // _MARK_STEP, len(self._keys))
-            if self._keys[place - 1] > marks[-1][0]:
-                marks.append((self._keys[place - 1], self._sums[place] - self._sums[before]))
+        while index < len(self._keys):
+            before, index = index, min(index + 1 + (index - first) // _MARK_STEP, len(self._keys))
+            if self._keys[index - 1] > marks[-1][0]:
+                marks.append((self._keys[index - 1], self._cumulative_sizes[index] - self._cumulative_sizes[before]))
         return marks
 
 
@@ -113,7 +113,7 @@ class _Opened:
     def part(self, start: int, end: int) -> memoryview:
         """Encode the pairs from `start` to `end` as a block."""
         pairs = self._data[self._starts[start] : self._starts[end]]
-        return memoryview(b"".join((_LONG_LIST, (end - start).to_bytes(4), pairs)))
+        return memoryview(b"".join((_ARRAY32, (end - start).to_bytes(4), pairs)))
 
 
 class _Front:
@@ -124,7 +124,7 @@ class _Front:
         self._run = run
         self._block = memoryview(b"")
         self._opened: _Opened | None = None
-        self._taken = 0
+        self._consumed = 0
         """The number of consumed pairs in the block."""
         self._first = b""
         self.last = b""
@@ -133,7 +133,7 @@ class _Front:
     async def advance(self) -> None:
         """Go to the next block."""
         found = await anext(self._source, None)
-        self._opened, self._taken = None, 0
+        self._opened, self._consumed = None, 0
         if found is None:
             self._block, self.last = memoryview(b""), b""
         else:
@@ -150,21 +150,21 @@ class _Front:
         if unpacked_size(self._block) <= size:
             return self.last
         opened = await self._open()
-        return opened.key(opened.reach(self._taken, size))
+        return opened.key(opened.reach(self._consumed, size))
 
     async def take(self, high: bytes) -> list[memoryview]:
         """Consume all versions up to and including the key `high`, and return them as blocks."""
         taken = []
         while self.last and self._first <= high:
-            if self.last <= high and not self._taken:
+            if self.last <= high and not self._consumed:
                 taken.append(self._block)
                 await self.advance()
                 continue
             opened = await self._open()
-            end = bisect_right(range(opened.count), high, self._taken, key=opened.key)
-            taken.append(opened.part(self._taken, end))
+            end = bisect_right(range(opened.count), high, self._consumed, key=opened.key)
+            taken.append(opened.part(self._consumed, end))
             if end == opened.count:
                 await self.advance()
             else:
-                self._taken, self._first = end, opened.key(end)
+                self._consumed, self._first = end, opened.key(end)
         return taken

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from shardforge.backup.archive import Backup, Survey, chain
 from shardforge.backup.cluster import Held
-from shardforge.backup.levels import base_in, is_outweighed
+from shardforge.backup.levels import base_in, has_too_many_changes
 from shardforge.backup.lineage import Lineage
 from shardforge.backup.started import Maker, Started
 from shardforge.ids import Timestamp
@@ -102,60 +102,60 @@ class Begin(NamedTuple):
     begun_full: Started | None
 
 
-def next_step(asked: Asked, facts: Facts) -> Refuse | Discard | Resume | Begin:
+def next_step(options: Asked, facts: Facts) -> Refuse | Discard | Resume | Begin:
     """Choose the next step. A series or a take-over never waits for another backup."""
-    steps = [_step_for(name, one, asked, facts) for name, one in sorted(facts.unfinished.items())]
+    steps = [_step_for(name, one, options, facts) for name, one in sorted(facts.unfinished.items())]
     resumable = [step for step in steps if isinstance(step, Resume)]
     if first := next((step for step in steps if isinstance(step, Refuse | Discard)), None):
         return first
     if len(resumable) > 1:
         return Discard(resumable[0].name)
-    return resumable[0] if resumable else new_backup(asked, facts)
+    return resumable[0] if resumable else new_backup(options, facts)
 
 
-def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse | Discard | Resume | None:
+def _step_for(name: str, unfinished: Unfinished, options: Asked, facts: Facts) -> Refuse | Discard | Resume | None:
     """Choose the step for one unfinished backup. Returns None to leave it alone."""
-    started = one.started
+    started = unfinished.started
     if started is None:  # it may be the remainder of a large backup that the series is pruning
-        return None if asked.in_series else Discard(name)
-    if one.maker not in _GONE:
-        are_commands = started.by_command and not (asked.in_series or asked.take_over)
-        is_same_work = are_commands and (asked.full or not started.beside)
-        return Refuse(name, started) if one.maker is Maker.RUNNING and is_same_work else None
+        return None if options.in_series else Discard(name)
+    if unfinished.maker not in _GONE:
+        are_commands = started.by_command and not (options.in_series or options.take_over)
+        is_same_work = are_commands and (options.full or not started.beside)
+        return Refuse(name, started) if unfinished.maker is Maker.RUNNING and is_same_work else None
     if started.beside and _is_own(started.cluster, facts.held):
-        is_asked_again = started.by_command and asked.full
-        if asked.in_series or not (is_asked_again or one.maker is Maker.LONG_GONE):
-            return None  # the series finishes or discards it (see `left_fulls`)
+        is_asked_again = started.by_command and options.full
+        if options.in_series or not (is_asked_again or unfinished.maker is Maker.LONG_GONE):
+            return None  # the series finishes or discards it (see `pending_fulls`)
         if not is_asked_again or name < last_full(facts.usable):
             return Discard(name)
     # If no file has been stored yet, restarting at a later timestamp costs nothing.
-    is_worth_it = _can_go_on(started, asked, facts) and (one.has_files or not asked.scheduled)
-    return Resume(name, started) if is_worth_it else Discard(name)
+    should_resume = _can_resume(started, options, facts) and (unfinished.has_files or not options.scheduled)
+    return Resume(name, started) if should_resume else Discard(name)
 
 
-def _can_go_on(started: Started, asked: Asked, facts: Facts) -> bool:
+def _can_resume(started: Started, options: Asked, facts: Facts) -> bool:
     after, since, until = started.wanted
-    if asked.take_over or (asked.full and started.base) or started.key != facts.key:
+    if options.take_over or (options.full and started.base) or started.key != facts.key:
         return False
     if not _is_own(started.cluster, facts.held) or until < facts.lineage.began:
         return False
     return not 0 < after < min(since, facts.held.full)  # else a later full backup has released deletions that it needs
 
 
-def new_backup(asked: Asked, facts: Facts) -> Begin:
+def new_backup(options: Asked, facts: Facts) -> Begin:
     """Plan a new backup at the protected timestamp."""
     held, began = facts.held, facts.lineage.began
     backups = [backup for backup in facts.usable if _is_own(backup.cluster, held)]
-    last, until = _reached([one for one in backups if one.until >= began], held), held.timestamp
+    last, until = _continuation_point([one for one in backups if one.until >= began], held), held.timestamp
     since = last if facts.has_changes else until
-    needed = [] if asked.take_over else _chain_to_continue(backups, held, last, since)
-    if needed and needed[0].until < began:  # a take-over was interrupted before its full backup
-        needed = []
-    has_ended = bool(needed) and (asked.full or _has_ended(needed, asked, facts))
+    base_chain = [] if options.take_over else _chain_to_continue(backups, held, last, since)
+    if base_chain and base_chain[0].until < began:  # a take-over was interrupted before its full backup
+        base_chain = []
+    needs_full = bool(base_chain) and (options.full or _has_ended(base_chain, options, facts))
     # A series keeps making incremental backups while the full backup runs.
-    is_beside = has_ended and (asked.in_series or held.keep_seconds > 0)
-    is_full_due = is_beside and asked.in_series
-    base = base_in(needed) if needed and (is_full_due or not has_ended) else None
+    is_concurrent = needs_full and (options.in_series or held.keep_seconds > 0)
+    is_full_due = is_concurrent and options.in_series
+    base = base_in(base_chain) if base_chain and (is_full_due or not needs_full) else None
     started = Started(
         Wanted(Timestamp(0) if base is None else base.until, since, until),
         "" if base is None else base.id,
@@ -163,13 +163,13 @@ def new_backup(asked: Asked, facts: Facts) -> Begin:
         held.size_bytes,
         timeline=Timeline(held.timeline).between(since, until),
         cluster=held.cluster,
-        keep_seconds=asked.keep_seconds or held.keep_seconds,
-        beside=is_beside and base is None,
+        keep_seconds=options.keep_seconds or held.keep_seconds,
+        beside=is_concurrent and base is None,
         claim=facts.claim,
         lineage=facts.lineage,
         key=facts.key,
     )
-    fulls = _fulls_beside(facts.unfinished, facts.usable, started)
+    fulls = _concurrent_fulls(facts.unfinished, facts.usable, started)
     return Begin(started, is_full_due, next((full.started for full in fulls if full.is_wanted), None))
 
 
@@ -177,7 +177,7 @@ def _has_ended(needed: Sequence[Backup], asked: Asked, facts: Facts) -> bool:
     """Whether a full backup is due because the chain is too old, too large, corrupt, or uses an earlier key."""
     age_us = Timeline(facts.held.timeline).age_us(needed[0].until, facts.held.timestamp)
     is_spoilt = any(backup.folder in facts.damaged or backup.key != facts.key for backup in needed)
-    return age_us > asked.full_seconds * 1_000_000 or is_outweighed(needed) or is_spoilt
+    return age_us > asked.full_seconds * 1_000_000 or has_too_many_changes(needed) or is_spoilt
 
 
 def _is_own(cluster: str, held: Held) -> bool:
@@ -188,7 +188,7 @@ def _is_own(cluster: str, held: Held) -> bool:
     return not cluster or cluster == held.cluster
 
 
-def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
+def _continuation_point(backups: Sequence[Backup], held: Held) -> Timestamp:
     """Return the timestamp from which the next backup continues.
 
     That is `held.newest` if this cluster's backups have every change from `held.last` up to it, and otherwise
@@ -203,13 +203,13 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
 
 def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
     """Return the chain to build on: that of the backup ending at `last`, else the last full backup alone, else []."""
-    known = {backup.until: backup for backup in backups if backup.until <= since}
-    needed = chain(backups, known[last]) if last in known else []
+    by_until = {backup.until: backup for backup in backups if backup.until <= since}
+    needed = chain(backups, by_until[last]) if last in by_until else []
     # The cluster is notified of a full backup only after the destination has it, so a concurrent full backup may be
     # newer than `held.full`.
     if needed and (needed[0].until == held.full or (needed[0].beside and needed[0].until > held.full > 0)):
         return needed
-    return [known[held.full]] if held.full in known else []
+    return [by_until[held.full]] if held.full in by_until else []
 
 
 def has_all(survey: Survey, held: Held) -> bool:
@@ -230,21 +230,21 @@ class LeftFull(NamedTuple):
     """Whether the series should finish it. Otherwise it is discarded."""
 
 
-def left_fulls(unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup) -> list[LeftFull]:
+def pending_fulls(unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup) -> list[LeftFull]:
     """Return the unfinished full backups that a series handles after its `newest` backup, oldest first."""
-    return [full for full in _fulls_beside(unfinished, usable, newest) if full.name < newest.id]
+    return [full for full in _concurrent_fulls(unfinished, usable, newest) if full.name < newest.id]
 
 
-def _fulls_beside(
+def _concurrent_fulls(
     unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup | Started
 ) -> list[LeftFull]:
-    left = {
+    abandoned = {
         name: started
         for name, (started, maker, _) in sorted(unfinished.items())
         if started is not None and started.beside and started.cluster == newest.cluster and maker in _GONE
     }
-    last = max([last_full(usable), *left])
-    return [LeftFull(name, started, name == last and started.key == newest.key) for name, started in left.items()]
+    last = max([last_full(usable), *abandoned])
+    return [LeftFull(name, started, name == last and started.key == newest.key) for name, started in abandoned.items()]
 
 
 def last_full(usable: Sequence[Backup]) -> str:

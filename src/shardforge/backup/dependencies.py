@@ -57,11 +57,11 @@ from shardforge.sql.stored.references import Kind, MissingError, Reference, refe
 _SYSTEM_DOMAINS: Final = frozenset(domain.id for domain in INFORMATION_DOMAINS)
 _NO_NAMESAKE: Final = -4
 """The placeholder for a missing object in a comparison. No type has this oid or one of the next three."""
-_OF_ROUTINE: Final = (
+_ROUTINE_FIELDS: Final = (
     "kind language source library parameters result_type result_domain returns_set strict volatility settings aggregate"
 ).split()
 """The fields that determine what a routine returns."""
-_WITHOUT_MEANING: Final = frozenset({"id", "schema_id", "owner", "version", "comment"})
+_IGNORED_FIELDS: Final = frozenset({"id", "schema_id", "owner", "version", "comment"})
 
 
 def is_built_in(oid: int) -> bool:
@@ -74,16 +74,16 @@ class Dependencies:
 
     def __init__(
         self,
-        inside: CatalogSnapshot,
+        snapshot: CatalogSnapshot,
         names: Names,
         holders: Mapping[int, Object],
         own: Collection[int],
         renamed: Collection[int],
     ) -> None:
         """`holders` maps each oid to its object in the backup. The oids in `own` are restored, some as `renamed`."""
-        self._inside = inside
+        self._snapshot = snapshot
         self._names = names
-        self._holders = holders
+        self._objects_by_oid = holders
         self._own = own
         self._renamed = renamed
         self._restorable: dict[int, bool] = {}
@@ -105,24 +105,24 @@ class Dependencies:
             return True
         if oid in self._own:
             return kind is Kind.USE or oid not in self._renamed
-        if oid not in self._holders:
-            return oid in EXTENSION_OIDS and self._inside.has_type(oid)
-        found = self._holders[oid]
+        if oid not in self._objects_by_oid:
+            return oid in EXTENSION_OIDS and self._snapshot.has_type(oid)
+        found = self._objects_by_oid[oid]
         if kind is Kind.USE and isinstance(found, Routine) and oid != found.id:  # an operator is not restored
             return self._can_lend(oid) and self.namesake(oid) is not None
         if kind is Kind.USE:
             return self._can_lend(oid) or self._can_restore(oid)
         if self.namesake(oid) is not None:
-            return self._answers_to_its_name(oid)
+            return self._works_with_namesake(oid)
         if isinstance(found, Schema) or (isinstance(found, Routine) and (found.operators or found.casts)):
             return False  # the query may call the function through an operator, which is not restored
-        return self._names.is_free(self._as_living(found), found.name) and self._can_restore(oid)
+        return self._names.is_free(self._with_namesake_oids(found), found.name) and self._can_restore(oid)
 
     def describe(self, oid: int) -> str:
         """Describe a missing object for use in a message."""
         if oid in EXTENSION_OIDS:
             return f'extension "{extension_of(oid)}"'
-        found = self._holders.get(oid)
+        found = self._objects_by_oid.get(oid)
         if isinstance(found, Table | View) and oid == found.type_oid:
             return f'the row type of "{found.name}" as it was then'
         return "an object that had already been dropped" if found is None else f"{described(found)} as it was then"
@@ -135,7 +135,7 @@ class Dependencies:
                 continue
             if not self.has(reference):
                 raise MissingError(reference)
-            if kind not in (Kind.PLACE, Kind.USE, Kind.NAMED, Kind.MENTIONED) or oid not in self._holders:
+            if kind not in (Kind.PLACE, Kind.USE, Kind.NAMED, Kind.MENTIONED) or oid not in self._objects_by_oid:
                 continue
             if kind in (Kind.NAMED, Kind.MENTIONED) and (namesake := self.namesake(oid)) is not None:
                 self.namesakes[oid] = namesake
@@ -144,12 +144,12 @@ class Dependencies:
             elif self._can_lend(oid):
                 self.lent[oid] = self.namesake(oid) or oid
             elif oid not in self.made:
-                self._restore(self._holders[oid])
+                self._restore(self._objects_by_oid[oid])
 
     def _restore(self, old: Object) -> None:
-        new = _alone(old)
+        new = _standalone(old)
         if not isinstance(new, Schema):
-            new = replace(new, name=self._names.take(self._as_living(new), new.name))
+            new = replace(new, name=self._names.take(self._with_namesake_oids(new), new.name))
         if isinstance(new, RangeType):
             new = replace(new, multirange=self._names.take(new, new.multirange))
         if new.name == old.name:
@@ -163,9 +163,9 @@ class Dependencies:
 
     def _can_restore(self, oid: int) -> bool:
         if oid not in self._restorable:
-            found = self._holders[oid]
+            found = self._objects_by_oid[oid]
             self._restorable[oid] = not isinstance(found, Table | View | Extension)  # breaks dependency cycles
-            self._restorable[oid] = self._restorable[oid] and all(map(self.has, references(_alone(found))))
+            self._restorable[oid] = self._restorable[oid] and all(map(self.has, references(_standalone(found))))
         return self._restorable[oid]
 
     # ---- comparing with existing objects ---------------------------------------------------------
@@ -173,106 +173,106 @@ class Dependencies:
     def _can_lend(self, oid: int) -> bool:
         """Whether an object and everything that it is composed of have equivalent namesakes."""
         if oid not in self._lendable:
-            seen, waiting = {oid}, [oid]
-            while waiting and self._is_same(waiting[-1]):
-                below = self._below(waiting.pop()) - seen
-                seen |= below
-                waiting += below
-            self._lendable[oid] = not waiting
+            seen, pending = {oid}, [oid]
+            while pending and self._has_equivalent(pending[-1]):
+                dependencies = self._dependencies_of(pending.pop()) - seen
+                seen |= dependencies
+                pending += dependencies
+            self._lendable[oid] = not pending
         return self._lendable[oid]
 
-    def _below(self, oid: int) -> set[int]:
+    def _dependencies_of(self, oid: int) -> set[int]:
         """Return the oids of the backup's objects that an object's meaning depends on."""
-        found = self._holders[oid]
+        found = self._objects_by_oid[oid]
         if not isinstance(found, Table | View):
-            used = {other for kind, other in references(_alone(found)) if kind is Kind.USE}
+            used = {other for kind, other in references(_standalone(found)) if kind is Kind.USE}
         elif oid == found.type_oid:
             used = set().union(*(type_below(column.type_oid) for column in fields_of(found)))
         else:
             used = set()
-        return {other for other in used if other in self._holders and not is_built_in(other)}
+        return {other for other in used if other in self._objects_by_oid and not is_built_in(other)}
 
-    def _is_same(self, oid: int) -> bool:
+    def _has_equivalent(self, oid: int) -> bool:
         """Whether an object's namesake is equivalent: it accepts all the same values, or returns the same results."""
-        found = self._holders[oid]
+        found = self._objects_by_oid[oid]
         if oid in self._own or self.namesake(oid) is None:
             return False
         if isinstance(found, Schema | Sequence) or (isinstance(found, Table | View) and oid != found.type_oid):
             return True
-        old = self._as_living(found)
+        old = self._with_namesake_oids(found)
         known = self._names.living(old, old.name)
         if isinstance(old, Domain | Routine) and isinstance(known, Domain | Routine) and not _lacks_namesake(old):
-            old = with_expressions(old, self._inside, partial(self._as_written_in, known))
-        if isinstance(found, RowType) and isinstance(known, RowType) and not self._has_same_numbers(found, known):
+            old = with_expressions(old, self._snapshot, partial(self._existing_spelling, known))
+        if isinstance(found, RowType) and isinstance(known, RowType) and not self._field_numbers_match(found, known):
             return False
-        return _is_alike(old, known)
+        return _can_substitute(old, known)
 
-    def _as_written_in(self, known: Domain | Routine, text: str, place: ExpressionContext) -> str:
+    def _existing_spelling(self, existing: Domain | Routine, text: str, context: ExpressionContext) -> str:
         """Return the existing object's spelling of the expression `text`, or `text` if it has no equivalent one.
 
         Another author or release may have spelled the same expression differently.
         """
-        env = BindEnvironment(self._inside, ())
-        return next((one for one in sorted(expressions_of(known)) if are_alike(env, place, text, one)), text)
+        env = BindEnvironment(self._snapshot, ())
+        return next((one for one in sorted(expressions_of(existing)) if are_alike(env, context, text, one)), text)
 
-    def _has_same_numbers(self, old: RowType, known: RowType) -> bool:
+    def _field_numbers_match(self, old: RowType, existing: RowType) -> bool:
         """Whether the expressions that refer to a type's fields by number would also work with the existing type."""
-        if [one.id for one in fields_of(old)] == [one.id for one in fields_of(known)]:
+        if [one.id for one in fields_of(old)] == [one.id for one in fields_of(existing)]:
             return True
-        expressions = (unpacked(text) for user in self._holders.values() for text in all_expressions_of(user))
+        expressions = (unpacked(text) for user in self._objects_by_oid.values() for text in all_expressions_of(user))
         return all(row.oid != old.id for stored in expressions if stored for row in stored.bindings.rows)
 
-    def _answers_to_its_name(self, oid: int) -> bool:
+    def _works_with_namesake(self, oid: int) -> bool:
         """Whether a stored query works with the namesake of an object."""
-        found = self._holders[oid]
+        found = self._objects_by_oid[oid]
         if isinstance(found, Routine):
-            routine = self._as_living(found)
-            known = self._names.living(routine, routine.name)
-            return isinstance(known, Routine) and known.result_type == routine.result_type
+            routine = self._with_namesake_oids(found)
+            existing = self._names.living(routine, routine.name)
+            return isinstance(existing, Routine) and existing.result_type == routine.result_type
         if isinstance(found, Table | View) and oid == found.id:
-            known = self._names.living(found, found.name)
-            assert isinstance(known, Table | View), "it has a namesake"
-            wanted, there = fields_of(self._as_living(found)), fields_of(known)
-            return [_column(one) for one in wanted] == [_column(one) for one in there[: len(wanted)]]
+            existing = self._names.living(found, found.name)
+            assert isinstance(existing, Table | View), "it has a namesake"
+            old_fields, existing_fields = fields_of(self._with_namesake_oids(found)), fields_of(existing)
+            return [_column(one) for one in old_fields] == [_column(one) for one in existing_fields[: len(old_fields)]]
         if isinstance(found, CompositeType):  # bindings refer to its attributes by number
-            known = self._names.living(found, found.name)
-            assert isinstance(known, CompositeType), "it has a namesake"
-            return self._can_lend(oid) and [one.id for one in found.columns] == [one.id for one in known.columns]
+            existing = self._names.living(found, found.name)
+            assert isinstance(existing, CompositeType), "it has a namesake"
+            return self._can_lend(oid) and [one.id for one in found.columns] == [one.id for one in existing.columns]
         return self._can_lend(oid)
 
     def namesake(self, oid: int) -> int | None:
         """Return the oid of the existing object with the same name and kind, if any."""
-        found = self._holders[oid]
+        found = self._objects_by_oid[oid]
         if isinstance(found, Schema):
             schema = self._names.schema(oid)
             return None if schema is None else schema.id
         if isinstance(found, Routine):
-            found = replace(found, parameters=tuple(map(self._as_living, found.parameters)))
-        known = self._names.living(found, found.name)
-        if known is None or type(known) is not type(found) or known.name != found.name:
+            found = replace(found, parameters=tuple(map(self._with_namesake_oids, found.parameters)))
+        existing = self._names.living(found, found.name)
+        if existing is None or type(existing) is not type(found) or existing.name != found.name:
             return None
         if oid == found.id:
-            return known.id
-        if isinstance(found, Table | View) and isinstance(known, Table | View) and oid == found.type_oid:
-            return known.type_oid
-        if isinstance(found, Routine) and isinstance(known, Routine):
+            return existing.id
+        if isinstance(found, Table | View) and isinstance(existing, Table | View) and oid == found.type_oid:
+            return existing.type_oid
+        if isinstance(found, Routine) and isinstance(existing, Routine):
             symbol = next((operator.name for operator in found.operators if operator.oid == oid), None)
-            return next((operator.oid for operator in known.operators if operator.name == symbol), None)
-        if isinstance(found, Table) and isinstance(known, Table):
-            for old, new in product(found.indexes, known.indexes):
+            return next((operator.oid for operator in existing.operators if operator.name == symbol), None)
+        if isinstance(found, Table) and isinstance(existing, Table):
+            for old, new in product(found.indexes, existing.indexes):
                 if old.name == new.name and oid in (old.id, old.constraint_oid):
                     return new.id if oid == old.id else new.constraint_oid or None
         return None
 
-    def _as_living[S: Struct](self, found: S) -> S:
+    def _with_namesake_oids[S: Struct](self, found: S) -> S:
         """Return an object, or a part of one, with its references rewritten to the oids of their namesakes."""
 
         def new_oid(reference: Reference) -> int:
             kind, oid = reference
             is_used = kind in (Kind.USE, Kind.FORMER, Kind.NAMED, Kind.MENTIONED)
-            if not is_used or oid not in self._holders or is_built_in(oid):
+            if not is_used or oid not in self._objects_by_oid or is_built_in(oid):
                 return oid
-            if isinstance(self._holders[oid], Routine) and not isinstance(found, InSchema):
+            if isinstance(self._objects_by_oid[oid], Routine) and not isinstance(found, InSchema):
                 return oid  # a parameter's default is not part of the signature, and may call its own routine
             return self.namesake(oid) or _NO_NAMESAKE
 
@@ -283,7 +283,7 @@ def _lacks_namesake(living: Object) -> bool:
     return any(oid < 0 for _, oid in references(living))
 
 
-def _alone(found: Object) -> Object:
+def _standalone(found: Object) -> Object:
     """Return an object without the parts that would affect other objects or statements in the target database."""
     if isinstance(found, Routine):
         return replace(found, operators=(), casts=())
@@ -294,7 +294,7 @@ def _alone(found: Object) -> Object:
     return replace(found, extension="") if isinstance(found, Domain) else found
 
 
-def _is_alike(old: InSchema, known: object) -> bool:
+def _can_substitute(old: InSchema, known: object) -> bool:
     """Whether an existing object can substitute for `old`, whose references are already mapped to existing oids."""
     if isinstance(old, Enum) and isinstance(known, Enum):
         return {(one.name, one.order) for one in old.labels} <= {(one.name, one.order) for one in known.labels}
@@ -308,7 +308,7 @@ def _is_alike(old: InSchema, known: object) -> bool:
         return meaning_of(old) == meaning_of(known)
     if isinstance(old, Routine) and isinstance(known, Routine) and old.bindings and old.bindings != known.bindings:
         return False
-    fields = _OF_ROUTINE if isinstance(old, Routine) else set(old.__struct_fields__) - _WITHOUT_MEANING
+    fields = _ROUTINE_FIELDS if isinstance(old, Routine) else set(old.__struct_fields__) - _IGNORED_FIELDS
     return all(getattr(old, field) == getattr(known, field) for field in fields)
 
 

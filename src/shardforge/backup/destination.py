@@ -35,24 +35,24 @@ _CONNECTION_SETTINGS: Final = (
 ).split()
 
 PART_BYTES: Final = 5 << 20
-PARTS_AT_ONCE: Final = 4
+UPLOAD_CONCURRENCY: Final = 4
 _NO_PROXY: Final = {"proxy_url": "http://127.0.0.1:0", "proxy_excludes": "*,0.0.0.0/0,::/0"}
 """Options that disable proxies.
 
 obstore ignores https_proxy and similar variables only if it is given a proxy, so it gets a dummy that excludes every
 host.
 """
-_UPLOADS: Final[Any] = {"timeout": "15m"}
+_UPLOAD_OPTIONS: Final[Any] = {"timeout": "15m"}
 """The options for large uploads.
 
 obstore has no timeout that resets as an upload progresses. This fixed one lets the parts in flight finish at 0.2
 Mbit/s.
 """
-_OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
+_REQUEST_OPTIONS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
 """The options for all other requests. A response may take a long time, provided that data keeps arriving."""
 _SMALL_BYTES: Final = 256 << 10
 """An upload up to this size uses the same timeouts as other requests."""
-_BEFORE_OUR_NAMES: Final = "0"
+_LISTING_START: Final = "0"
 """Listings start here, to skip keys such as `folder//x` and `folder/../x`, on which obstore fails."""
 
 
@@ -138,7 +138,7 @@ class StoredDestination:
         if self._folder is not None:
             folder.write(self._folder, name, data, Path.replace)
         else:
-            self._upload(name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
+            self._upload(name, data, chunk_size=PART_BYTES, max_concurrency=UPLOAD_CONCURRENCY)
 
     def _upload(self, name: str, data: bytes, **options: Any) -> None:
         obstore.put(self._client(is_large=len(data) > _SMALL_BYTES), name, data, **options)
@@ -189,17 +189,17 @@ class StoredDestination:
         try:
             return self._listed("", start)
         except InvalidPathError:  # another program's object such as `logs//x` fails its whole page of the listing
-            return self._listed_by_folder(start)
+            return self._list_by_folder(start)
 
     def _listed(self, prefix: str, start: str) -> dict[str, int]:
         # SeaweedFS skips a whole folder if the offset equals its name.
-        offset = start[:-1] or (None if prefix else _BEFORE_OUR_NAMES)
+        offset = start[:-1] or (None if prefix else _LISTING_START)
         listed = obstore.list(self._store, prefix or None, offset=offset)
         found = {one["path"]: one["size"] for batch in listed for one in batch if one["path"] >= start}
         found.pop(prefix, None)  # a provider's console creates a folder as an empty object with the folder's name
         return found
 
-    def _listed_by_folder(self, start: str) -> dict[str, int]:
+    def _list_by_folder(self, start: str) -> dict[str, int]:
         """List with one request per backup.
 
         A folder that is not ours is not entered, and counts as one empty object.
@@ -225,7 +225,7 @@ class StoredDestination:
 
 
 def _client(url: str, *, is_large: bool) -> Any:
-    options = (_UPLOADS if is_large else _OTHER_REQUESTS) | _connection_settings(url)
+    options = (_UPLOAD_OPTIONS if is_large else _REQUEST_OPTIONS) | _connection_settings(url)
     checksums: Any = {"checksum_algorithm": "SHA256"} if _needs_checksums(url) else {}
     return from_url(url, client_options=options, **checksums)
 

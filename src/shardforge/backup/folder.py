@@ -15,13 +15,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from shardforge.backup.layout import HEADER, is_of_a_backup, level_of
+from shardforge.backup.layout import HEADER, is_backup_object, level_of
 from shardforge.storage.files import sync_whole
 from shardforge.storage.private_files import create_file, create_folder
 
 _STAGED: Final = re.compile(r"(.*)#\d+")
 """Matches the temporary name of a file that is being written."""
-_NO_LINKS: Final = (errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
+_NO_LINK_ERRNOS: Final = (errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 
 
 def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
@@ -50,7 +50,7 @@ def publish_new(staged: Path, file: Path) -> None:
     try:
         os.link(staged, file)
     except OSError as error:
-        if error.errno not in _NO_LINKS:
+        if error.errno not in _NO_LINK_ERRNOS:
             raise
         # The file system has no hard links, so reserve the name with an exclusive create, which also fails if it
         # exists. Until the rename, readers reject the empty file as corrupt.
@@ -110,7 +110,7 @@ def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]
             yield from names(root, name)
         elif not entry.is_dir(follow_symlinks=False):
             with suppress(FileNotFoundError):  # another process has removed it
-                yield name, entry.stat(follow_symlinks=is_of_a_backup(name)).st_size
+                yield name, entry.stat(follow_symlinks=is_backup_object(name)).st_size
         elif any(files for _, _, files in os.walk(entry)):
             yield f"{name}/", 0
 
@@ -126,17 +126,17 @@ def delete(root: Path, files: Sequence[str]) -> None:
         (root / name).unlink(missing_ok=True)
     for folder in sorted({folder for name in files for folder in Path(name).parents[:-1]}, reverse=True):
         with suppress(FileNotFoundError):  # another process has removed it
-            left = list((root / folder).iterdir())
-            if all(_is_staged(f"{folder}/{file.name}") for file in left):
-                for file in left:
+            remaining = list((root / folder).iterdir())
+            if all(_is_staged(f"{folder}/{file.name}") for file in remaining):
+                for file in remaining:
                     file.unlink()
                 (root / folder).rmdir()
 
 
 def _is_manifest(name: str) -> bool:
-    return name.endswith("/manifest") and is_of_a_backup(name)
+    return name.endswith("/manifest") and is_backup_object(name)
 
 
 def _is_staged(name: str) -> bool:
     match = _STAGED.fullmatch(name)
-    return match is not None and is_of_a_backup(match[1])
+    return match is not None and is_backup_object(match[1])

@@ -12,7 +12,7 @@ from typing import Final
 Progress = Callable[[int, int], None]
 """A callback that receives the bytes done and the estimated total."""
 
-_SURE: Final = 0.02
+_MIN_FRACTION: Final = 0.02
 """The fraction of the work that must be done before the total is extrapolated."""
 
 
@@ -26,13 +26,13 @@ class Gauge:
     def __init__(self, progress: Progress, size_bytes: int) -> None:
         """`size_bytes` is the initial estimate of the total."""
         self._progress = progress
-        self._guess = size_bytes
+        self._initial_estimate = size_bytes
         self._done = 0
 
     def tell(self, size_bytes: int, passed: float) -> None:
         """Report that `size_bytes` more are done, and that the fraction `passed` of the work is now complete."""
         self._done += size_bytes
-        total = int(self._done / passed) if passed > _SURE else self._guess
+        total = int(self._done / passed) if passed > _MIN_FRACTION else self._initial_estimate
         self._progress(self._done, max(self._done, total))
 
     def end(self) -> None:

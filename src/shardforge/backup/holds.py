@@ -3,7 +3,8 @@
 `creation` calls these functions in this order:
 
 1. `hold_present` protects the versions that the attempt will read.
-2. `adopt` and `adopt_beside` report to the cluster a full backup whose attempt died just after it wrote the manifest.
+2. `adopt` and `adopt_concurrent_full` report to the cluster a full backup whose attempt died just after it wrote the
+   manifest.
 3. `renewed` keeps the hold from expiring while the files are written.
 4. `keep_for_next` leaves the holds that the next backup needs.
 
@@ -40,14 +41,14 @@ async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> t
     """
     while True:
         held = await patient(lambda: cluster.hold(hold))
-        if held.last and (wants_changes or held.keep_seconds) and await _held_from(cluster, hold, held.last):
+        if held.last and (wants_changes or held.keep_seconds) and await _try_hold(cluster, hold, held.last):
             return held, True
         # The hold failed although changes are retained, so another backup has just finished: retry from its timestamp.
         if not held.keep_seconds:
             return held, False
 
 
-async def _held_from(
+async def _try_hold(
     cluster: Cluster, hold: str, since: Timestamp, seconds: float = PROTECTION_SECONDS, *, must_exist: bool = False
 ) -> bool:
     """Protect all versions from a timestamp on. Returns False if they are no longer available."""
@@ -60,13 +61,13 @@ async def _held_from(
     return True
 
 
-async def still_held(cluster: Cluster, started: Started) -> bool:
+async def renew_hold(cluster: Cluster, started: Started) -> bool:
     """Renew a backup's own protected timestamp. Returns False if it no longer exists.
 
     It is not enough that the old versions exist. A cluster that was reverted to a disk snapshot may have them, but lack
     commits that the stored files contain.
     """
-    return await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started), must_exist=True)
+    return await _try_hold(cluster, started.hold, started.wanted.since, _held_seconds(started), must_exist=True)
 
 
 def _held_seconds(started: Started) -> float:
@@ -85,7 +86,7 @@ def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
         while True:
             await unpatched.sleep(PROTECTION_SECONDS / 10)
             with suppress(DatabaseError):  # the next read fails for the same reason, or finds the versions gone
-                await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started))
+                await _try_hold(cluster, started.hold, started.wanted.since, _held_seconds(started))
 
     renewing = spawn(renew())
     try:
@@ -108,7 +109,7 @@ async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own:
         message = f"the base backup {backup.base} was removed or corrupted meanwhile"
         raise StorageError(message, "55006", hint="Make the backup again.")
     if backup.full:
-        await tell_of_full(cluster, archive, backup)
+        await record_full_backup(cluster, archive, backup)
     # `own` is 0 for a one-off backup, and `left` then belongs to `backup run`. That command had to wait for this
     # backup, so its request gets all the time that remained when this backup began. A one-off backup also releases no
     # versions: it may have gone to a copy of the destination, which has the same id, while `backup run` writes to the
@@ -119,7 +120,7 @@ async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own:
     await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
 
 
-async def tell_of_full(cluster: Cluster, archive: Archive, full: Backup) -> None:
+async def record_full_backup(cluster: Cluster, archive: Archive, full: Backup) -> None:
     protection = full_protection(archive.header.place)
     await patient(lambda: cluster.keep(protection, full.until, DELETIONS_SECONDS, versions=False))
 
@@ -141,7 +142,7 @@ async def adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, 
     return True
 
 
-async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held: Held) -> None:
+async def adopt_concurrent_full(cluster: Cluster, archive: Archive, survey: Survey, held: Held) -> None:
     """Like `adopt`, for a concurrent full backup. Otherwise deleted keys would be retained for another week."""
     last = next((backup for backup in reversed(survey.usable) if backup.full), None)
     if last is None or not (last.beside and last.cluster == held.cluster and last.until > held.full > 0):
@@ -149,7 +150,7 @@ async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held:
     # The full backup may have been made by a clone of the cluster, so require that our newest backup builds on it.
     own = [backup for backup in survey.usable if backup.until == held.newest]
     if any(chain(survey.usable, backup)[0].id == last.id for backup in own):
-        await tell_of_full(cluster, archive, last)
+        await record_full_backup(cluster, archive, last)
 
 
 async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held: Held) -> tuple[Timestamp, ...]:
@@ -160,18 +161,18 @@ async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held:
     only if this cluster has recorded it. The cluster is queried only if the listing has a candidate.
     """
     after, since, until = wanted
-    survey, own = await archive.remembered(), {held.last, held.newest}
-    low, known, high = id_of(after), id_of(max(own)), id_of(until)
+    survey, own_ends = await archive.remembered(), {held.last, held.newest}
+    low, newest_own_id, high = id_of(after), id_of(max(own_ends)), id_of(until)
     has_others = False
     for name in sorted(name for name in survey.folders if low < name < high):
         is_unfinished = survey.folders[name].names.is_unfinished
         started = await archive.document(f"{name}/started", Started) if is_unfinished else None
-        if isinstance(started, Started) and await still_held(cluster, started):
-            own.add(started.wanted.until)
-        elif name > known:
+        if isinstance(started, Started) and await renew_hold(cluster, started):
+            own_ends.add(started.wanted.until)
+        elif name > newest_own_id:
             has_others = True
     if has_others:  # checked last, because a backup may have finished since the listing
-        look = f"{archive.header.place}+{archive.token()}"
-        own.add((await patient(lambda: cluster.hold(look))).newest)
-        await patient(lambda: cluster.release(look))
-    return tuple(sorted(end for end in own if after < end < until and end != since))
+        probe_hold = f"{archive.header.place}+{archive.token()}"
+        own_ends.add((await patient(lambda: cluster.hold(probe_hold))).newest)
+        await patient(lambda: cluster.release(probe_hold))
+    return tuple(sorted(end for end in own_ends if after < end < until and end != since))

@@ -85,9 +85,9 @@ def first_secret(contents: bytes) -> bytes:
 def keys_in(contents: bytes, is_original: Callable[[bytes], bool]) -> list[Key]:
     """Return the keys of a file in order. Raises QueryError 22023 if the file does not start with a key."""
     numbers, lines = _lines(contents)
-    keys = {at: _further_key(line, numbers[at]) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line)}
+    keys = {at: _additional_key(line, numbers[at]) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line)}
     for start, end in _spans(lines):
-        secret = next(filter(is_original, _spellings(b"".join(lines[start:end]))), None)
+        secret = next(filter(is_original, _variants(b"".join(lines[start:end]))), None)
         if secret is not None:
             keys = {at: key for at, key in keys.items() if not start <= at < end}
             keys[start] = Key(ORIGINAL, numbers[start], secret)
@@ -114,7 +114,7 @@ def _lines(contents: bytes) -> tuple[list[int], list[bytes]]:
     return numbers, lines
 
 
-def _further_key(line: bytes, number: int) -> Key:
+def _additional_key(line: bytes, number: int) -> Key:
     secret = line.rstrip() + b"\n"
     return Key(hashlib.sha256(secret).hexdigest()[:8], number, secret)
 
@@ -122,9 +122,9 @@ def _further_key(line: bytes, number: int) -> Key:
 def _spans(lines: Sequence[bytes]) -> Iterator[tuple[int, int]]:
     """Yield the line ranges that may be the original key."""
     yield from ((at, at + 1) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line))
-    for before, behind in product(range(_others(lines) + 1), range(_others(lines[::-1]) + 1)):
-        if before + behind < len(lines):
-            yield before, len(lines) - behind
+    for leading, trailing in product(range(_others(lines) + 1), range(_others(lines[::-1]) + 1)):
+        if leading + trailing < len(lines):
+            yield leading, len(lines) - trailing
 
 
 def _others(lines: Sequence[bytes]) -> int:
@@ -132,11 +132,11 @@ def _others(lines: Sequence[bytes]) -> int:
     return len(list(takewhile(lambda line: _is_comment(line) or _KEY_LINE.fullmatch(line), lines[:_LINES_AROUND_MAX])))
 
 
-def _spellings(secret: bytes) -> list[bytes]:
+def _variants(secret: bytes) -> list[bytes]:
     """Return the variants of a key. A copy may have lost or gained a final newline, or lost a byte order mark."""
     bare = secret.rstrip(b"\r\n")
-    ended = dict.fromkeys((secret, secret.removesuffix(b"\n"), bare + b"\n", bare, bare + b"\r\n"))
-    return [mark + one for mark in (b"", BOM_UTF8) for one in ended]
+    endings = dict.fromkeys((secret, secret.removesuffix(b"\n"), bare + b"\n", bare, bare + b"\r\n"))
+    return [bom + one for bom in (b"", BOM_UTF8) for one in endings]
 
 
 def _is_comment(line: bytes) -> bool:

@@ -21,13 +21,13 @@ from typing import Final
 HEADER: Final = "shardforge-backup.json"
 CLAIMS: Final = "cluster-"
 _FOLDER: Final = re.compile(r"(\d{8}T\d{6}\.\d{6}Z)(?:/merged-(\d\d)-\w+-\1)?")
-_OF_A_BACKUP: Final = re.compile(rf"{_FOLDER.pattern}/(?:started|header|manifest|\d{{6,}}(?:_[0-9a-f]+)?\.sfb)")
+_BACKUP_OBJECT: Final = re.compile(rf"{_FOLDER.pattern}/(?:started|header|manifest|\d{{6,}}(?:_[0-9a-f]+)?\.sfb)")
 _CLAIM: Final = re.compile(rf"{CLAIMS}(\d{{6}})")
 
 
-def is_of_a_backup(name: str) -> bool:
+def is_backup_object(name: str) -> bool:
     """Whether a backup or a merge can write an object with exactly this name."""
-    return _OF_A_BACKUP.fullmatch(name) is not None
+    return _BACKUP_OBJECT.fullmatch(name) is not None
 
 
 def level_of(folder: str) -> int | None:

@@ -29,9 +29,9 @@ LAST_LEVEL: Final = 3
 """The level of the final merge of a closed run. A week of backups at ten-second intervals reaches no higher level."""
 CHAIN_MAX: Final = max(6, FAN_IN * 3 // 2)
 """The maximum number of unmerged backups at the end of a chain. The whole chain has at most four times as many."""
-CHANGES_SHARE: Final = 4
+CHANGES_RATIO: Final = 4
 CHANGES_BYTES_MIN: Final = limits.declare(__name__, "CHANGES_BYTES_MIN", 1 << 30, small=2000)
-"""A full backup is due when a chain's changes exceed both this size and `CHANGES_SHARE` times its full backup."""
+"""A full backup is due when a chain's changes exceed both this size and `CHANGES_RATIO` times its full backup."""
 
 
 class Merge(NamedTuple):
@@ -41,15 +41,15 @@ class Merge(NamedTuple):
     level: int
 
 
-def next_merge(backups: Sequence[Backup], without: Collection[str] = (), cuts: Collection[int] = ()) -> Merge | None:
-    """Return the lowest-level merge that is due among the usable backups. `without` lists folders to exclude.
+def next_merge(backups: Sequence[Backup], excluded: Collection[str] = (), cuts: Collection[int] = ()) -> Merge | None:
+    """Return the lowest-level merge that is due among the usable backups. `excluded` lists folders to exclude.
 
     `cuts` are the timestamps from which unfinished full backups have every version. A merged backup that crossed such a
     timestamp could not use that full backup as its base.
     """
     # Backups of release 0.4.0 have no cluster id, so a merge could mix the recovery points of two clusters.
-    runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in without], cuts)
-    due = [merge for run in runs for merge in _due(run, is_closed=run[-1] is not backups[-1])]
+    runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in excluded], cuts)
+    due = [merge for run in runs for merge in _due_merges(run, is_closed=run[-1] is not backups[-1])]
     return min(due, key=lambda merge: merge.level, default=None)
 
 
@@ -74,19 +74,19 @@ def _follows(backup: Backup, base: Backup) -> bool:
     return backup.cluster == base.cluster and backup.since == backup.after <= base.until < backup.until
 
 
-def _due(run: Sequence[Backup], *, is_closed: bool) -> Iterator[Merge]:
+def _due_merges(run: Sequence[Backup], *, is_closed: bool) -> Iterator[Merge]:
     groups = [list(group) for _, group in groupby(run, key=lambda backup: backup.level)]
-    filled = [group for group in groups if len(group) >= FAN_IN]
-    for group in filled:
+    full_groups = [group for group in groups if len(group) >= FAN_IN]
+    for group in full_groups:
         yield Merge(group[:FAN_IN], group[0].level + 1)
-    end = list(takewhile(lambda backup: backup.level < LAST_LEVEL, reversed(run)))[: LAST_LEVEL * FAN_IN]
-    if is_closed and not filled and len(end) > 1:
-        yield Merge(end[::-1], LAST_LEVEL)
+    tail = list(takewhile(lambda backup: backup.level < LAST_LEVEL, reversed(run)))[: LAST_LEVEL * FAN_IN]
+    if is_closed and not full_groups and len(tail) > 1:
+        yield Merge(tail[::-1], LAST_LEVEL)
 
 
-def is_outweighed(chain: Sequence[Backup]) -> bool:
+def has_too_many_changes(chain: Sequence[Backup]) -> bool:
     """Whether a full backup is due, because a restore would read too many changes."""
-    return sum(backup.size for backup in chain[1:]) > max(CHANGES_SHARE * chain[0].size, CHANGES_BYTES_MIN)
+    return sum(backup.size for backup in chain[1:]) > max(CHANGES_RATIO * chain[0].size, CHANGES_BYTES_MIN)
 
 
 def base_in(chain: Sequence[Backup]) -> Backup:
@@ -98,7 +98,7 @@ def base_in(chain: Sequence[Backup]) -> Backup:
     """
     if len(chain) < CHAIN_MAX or (len(chain) < 4 * CHAIN_MAX and any(backup.level for backup in chain[-CHAIN_MAX:])):
         return chain[-1]
-    place = max(0, len(chain) - CHAIN_MAX // 4 - 2)
-    while place and chain[place].until - chain[place].after < 2 * (chain[-1].until - chain[place].until):
-        place -= 1
-    return chain[place]
+    index = max(0, len(chain) - CHAIN_MAX // 4 - 2)
+    while index and chain[index].until - chain[index].after < 2 * (chain[-1].until - chain[index].until):
+        index -= 1
+    return chain[index]

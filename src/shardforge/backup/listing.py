@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 
-from shardforge.backup.layout import is_of_a_backup, level_of
+from shardforge.backup.layout import is_backup_object, level_of
 
 _END: Final = "\U0010ffff"
 
@@ -37,7 +37,7 @@ def by_folder(listed: Mapping[str, int]) -> dict[str, Names]:
     """
     folders: dict[str, dict[str, int]] = {}
     for name, size in listed.items():
-        if is_of_a_backup(name):
+        if is_backup_object(name):
             folders.setdefault(name.partition("/")[0], {})[name] = size
     return {folder: _names(sizes) for folder, sizes in folders.items()}
 
@@ -72,26 +72,26 @@ class Listing[T]:
     def __init__(self) -> None:
         self.folders: dict[str, T] = {}
         """The cached folders. The dict is replaced but never mutated, so a thread may read it."""
-        self._begun = 0
-        self._overtaken: dict[int, list[Scope]] = {}
+        self._last_started = 0
+        self._newer_scopes: dict[int, list[Scope]] = {}
         """For each listing in progress, the scopes of later listings that have already finished."""
 
     async def renew(self, scope: Scope, look: Callable[[], Awaitable[Mapping[str, T]]]) -> None:
         """Replace the cached folders in a scope with those that `look` returns."""
-        self._begun = number = self._begun + 1
-        overtaken = self._overtaken[number] = []
+        self._last_started = number = self._last_started + 1
+        newer_scopes = self._newer_scopes[number] = []
         try:
             found = await look()
         finally:
-            del self._overtaken[number]
+            del self._newer_scopes[number]
 
         def counts(folder: str) -> bool:
-            return scope.has(folder) and not any(later.has(folder) for later in overtaken)
+            return scope.has(folder) and not any(later.has(folder) for later in newer_scopes)
 
         kept = {folder: one for folder, one in self.folders.items() if not counts(folder)}
         folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
         if folders != self.folders:  # keep the old dict if nothing changed, so that results computed from it stay valid
             self.folders = folders
-        for other, scopes in self._overtaken.items():
+        for other, scopes in self._newer_scopes.items():
             if other < number:
                 scopes.append(scope)

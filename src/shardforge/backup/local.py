@@ -23,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge import limits
-from shardforge.backup.borrowing import hold_borrowed, hold_lent_types
+from shardforge.backup.borrowing import lock_borrowed, lock_lent_types
 from shardforge.backup.by_workers import FileIngest, FilePages
 from shardforge.backup.cluster import (
     NO_TIMESTAMP,
@@ -129,9 +129,9 @@ class LocalCluster:
         assert instance.workers is not None, "a member has workers"
         assert instance.announce_rows is not None, "a member knows the controller"
         self._pages = FilePages(self._coordinator, self._history, instance.workers)
-        self._landing = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
+        self._ingest = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
         self._plans: dict[str, _Planned] = {}
-        self._noted_ns: dict[str, int] = {}
+        self._progress_saved_ns: dict[str, int] = {}
 
     @property
     def instance(self) -> Instance:
@@ -211,10 +211,10 @@ class LocalCluster:
         async def begin(transaction: Transaction) -> Landing:
             state = await _locked_state(transaction, name)
             await self._catalog.catch_up()
-            if state is not None and state.finished and self._stand(state.made):
+            if state is not None and state.finished and self._all_exist(state.made):
                 return Landing((), b"", (FINISHED_NOTICE,))  # the client may have missed that it finished
             if state is None or state.finished:
-                state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
+                state = await self._with_new_expiry(_State(0, attempt=await self._coordinator.oracle.next()))
                 rows = rows_of(catalog) | (rows_of(cluster_rows) if cluster_rows else {})
                 contents = await run_preemptible(Contents, rows.items())
                 if wanted.is_everything:
@@ -234,22 +234,22 @@ class LocalCluster:
         """Store a page of a restore and return its row count. All data up to `position` is recorded as stored."""
 
         async def note(transaction: Transaction) -> None:
-            state = _unfinished(await _locked_state(transaction, name))
-            noted = await self._renewed(replace(state, position=max(state.position, position)))
-            transaction.put(_state_key(name), _encode(noted))
+            state = _require_unfinished(await _locked_state(transaction, name))
+            updated = await self._with_new_expiry(replace(state, position=max(state.position, position)))
+            transaction.put(_state_key(name), _encode(updated))
 
         now = self._instance.clock.monotonic_ns()
-        if name not in self._noted_ns or now - self._noted_ns[name] > NOTED_SECONDS * 1e9:
-            self._noted_ns[name] = now
+        if name not in self._progress_saved_ns or now - self._progress_saved_ns[name] > NOTED_SECONDS * 1e9:
+            self._progress_saved_ns[name] = now
             await transact(self._coordinator, note)
         planned = await self._plan(name, await self._state(name))
 
         async def check() -> None:
             # A delayed call must not write on top of what clients have committed since the restore finished.
-            if _unfinished(await self._state(name)).attempt != planned.attempt:
-                raise _no_restore()
+            if _require_unfinished(await self._state(name)).attempt != planned.attempt:
+                raise _no_restore_error()
 
-        return await self._landing.store(planned.attempt, planned.plan, planned.keys, data, check)
+        return await self._ingest.store(planned.attempt, planned.plan, planned.keys, data, check)
 
     async def finish_restore(self, name: str) -> None:
         """Make everything that was restored visible atomically."""
@@ -280,7 +280,7 @@ class LocalCluster:
             changes = await self._write_copies(transaction, owner, plan)
         else:
             changes = await write_cluster(self._instance, transaction, owner, plan)
-        finished = await self._renewed(_State(0, finished=True, made=_made(plan, changes)))
+        finished = await self._with_new_expiry(_State(0, finished=True, made=_made(plan, changes)))
         await put_locked(transaction, {_plan_key(name): None, _state_key(name): _encode(finished)})
         # Other nodes may have written rows at timestamps that this one has not seen.
         await self._coordinator.oracle.next()
@@ -299,8 +299,8 @@ class LocalCluster:
             changes.append(change)
             writes[codec.descriptor_key(change.kind, database, found.id)] = row
             names.update(dict.fromkeys(names_of(database, found), change))
-        await hold_borrowed(self._catalog, owner, changes)
-        await hold_lent_types(self._catalog, owner, plan.lent_types)
+        await lock_borrowed(self._catalog, owner, changes)
+        await lock_lent_types(self._catalog, owner, plan.lent_types)
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
         for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
             change = names[lock.key]
@@ -310,14 +310,14 @@ class LocalCluster:
         await put_locked(transaction, writes)
         return changes
 
-    def _stand(self, made: Sequence[tuple[int, int]]) -> bool:
+    def _all_exist(self, created: Sequence[tuple[int, int]]) -> bool:
         """Whether everything that a restore created still exists. A table matches by its oid or its current storage."""
-        there = set()
+        existing = set()
         for database in self._catalog.databases():
-            there.add((database.id, 0))
+            existing.add((database.id, 0))
             for table in self._catalog.current(database.name).tables():
-                there |= {(database.id, table.id), (database.id, storage_number(table))}
-        return there.issuperset(made)
+                existing |= {(database.id, table.id), (database.id, storage_number(table))}
+        return existing.issuperset(created)
 
     async def cancel_restore(self, name: str) -> None:
         """Remove what was restored, unless the restore is finished."""
@@ -343,17 +343,17 @@ class LocalCluster:
 
     def job(self) -> Job:
         """Return the job that cleans up after abandoned restores."""
-        clock, lull = self._instance.clock, IdleSkipper(longest_seconds=10 * TICK_SECONDS)
+        clock, skipper = self._instance.clock, IdleSkipper(longest_seconds=10 * TICK_SECONDS)
 
         async def wait() -> None:
             await clock.sleep(TICK_SECONDS)
-            while lull.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
+            while skipper.skips(clock.monotonic_ns() / 1e9, self._coordinator.client.host.slumber):
                 # Each check allocates a timestamp, whose log entry would wake all nodes.
                 await clock.sleep(TICK_SECONDS)
 
         async def cancel_abandoned() -> None:
             for name, state in (await self._states()).items():
-                lull.end()
+                skipper.end()
                 if self._coordinator.oracle.has_expired(state.renewed, state.expires_us):
                     await transact(self._coordinator, partial(self._expire, name, state))
                     self._catalog.purge_wanted.set()
@@ -368,7 +368,7 @@ class LocalCluster:
 
     # ---- persistent state ------------------------------------------------------------------------
 
-    async def _renewed(self, state: _State) -> _State:
+    async def _with_new_expiry(self, state: _State) -> _State:
         oracle = self._coordinator.oracle
         now = await oracle.next()
         return replace(state, expires_us=oracle.expiry_us(now, RESTORE_SECONDS), renewed=now)
@@ -391,18 +391,18 @@ class LocalCluster:
 
     async def _plan(self, name: str, state: _State | None) -> _Planned:
         """Return the plan for a state. Raises QueryError 55000 unless the restore is in progress."""
-        attempt, known = _unfinished(state).attempt, self._plans.get(name)
-        if known is None or known.attempt != attempt:
+        attempt, cached = _require_unfinished(state).attempt, self._plans.get(name)
+        if cached is None or cached.attempt != attempt:
             data = await self._coordinator.read_latest(_plan_key(name))
             if data is None:
-                raise _no_restore()
-            known = self._plans[name] = _planned(attempt, _plan_decoder.decode(data))
-        return known
+                raise _no_restore_error()
+            cached = self._plans[name] = _planned(attempt, _plan_decoder.decode(data))
+        return cached
 
     def _forget(self, name: str) -> None:
         if (planned := self._plans.pop(name, None)) is not None:
-            self._landing.forget(planned.attempt)
-        self._noted_ns.pop(name, None)
+            self._ingest.forget(planned.attempt)
+        self._progress_saved_ns.pop(name, None)
 
 
 async def _locked_state(transaction: Transaction, name: str) -> _State | None:
@@ -410,13 +410,13 @@ async def _locked_state(transaction: Transaction, name: str) -> _State | None:
     return None if lock.value is None else _state_decoder.decode(lock.value)
 
 
-def _unfinished(state: _State | None) -> _State:
+def _require_unfinished(state: _State | None) -> _State:
     if state is None or state.finished:
-        raise _no_restore()
+        raise _no_restore_error()
     return state
 
 
-def _no_restore() -> QueryError:
+def _no_restore_error() -> QueryError:
     return QueryError("the restore is no longer in progress", "55000", hint="Start the restore again.")
 
 

@@ -41,7 +41,7 @@ Most readers of the parts finish within it, and need not switch to the merged ba
 """
 _STEP_PAIRS: Final = limits.declare(__name__, "_STEP_PAIRS", 256, small=4)
 """The maximum number of versions taken from each part for one sort, which must be short as it holds the GIL."""
-REST_IN_A_NODE: Final = 6.0
+NODE_SLEEP_FACTOR: Final = 6.0
 """On a node, a merge sleeps for this multiple of its sorting time, because a sorting thread stalls the event loop."""
 
 _key: Final = itemgetter(0)
@@ -49,40 +49,40 @@ _key: Final = itemgetter(0)
 log = logging.getLogger("shardforge.backup")
 
 
-async def merge(archive: Archive, rest: float = 0.0) -> list[Backup]:
+async def merge(archive: Archive, sleep_factor: float = 0.0) -> list[Backup]:
     """Perform all merges that are due, delete the parts of earlier merges, and return the new backups.
 
-    After each sort it sleeps for `rest` times the duration of the sort. It starts from the archive's cached listing,
-    and lists only the folders that it changes. Without permission to delete, nothing is merged, because merging would
-    only make the destination grow. Raises StorageError.
+    After each sort it sleeps for `sleep_factor` times the duration of the sort. It starts from the archive's cached
+    listing, and lists only the folders that it changes. Without permission to delete, nothing is merged, because
+    merging would only make the destination grow. Raises StorageError.
     """
-    return await _merge_after(archive, Timestamp(0), rest)
+    return await _merge_after(archive, Timestamp(0), sleep_factor)
 
 
-async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[Backup]:
-    made: list[Backup] = []
+async def _merge_after(archive: Archive, after: Timestamp, sleep_factor: float) -> list[Backup]:
+    new_backups: list[Backup] = []
     while True:
-        begun = await archive.unfinished(await archive.known())
-        for name in [name for name, started in begun.items() if started is None]:
+        unfinished = await archive.unfinished(await archive.known())
+        for name in [name for name, started in unfinished.items() if started is None]:
             await archive.folder(name)  # a full backup may have just finished
         survey = await archive.remembered()
-        cuts = [started.wanted.since for started in begun.values() if started is not None and started.beside]
+        cuts = [started.wanted.since for started in unfinished.values() if started is not None and started.beside]
         # Skip backups with an older key: if a chain used two keys, the loss of either would make it unreadable.
-        without = {*archive.unmergeable, *(one.folder for one in survey.usable if one.key != archive.codec.key)}
-        due = next_merge([backup for backup in survey.usable if backup.after >= after], without, cuts)
+        excluded = {*archive.unmergeable, *(one.folder for one in survey.usable if one.key != archive.codec.key)}
+        due = next_merge([backup for backup in survey.usable if backup.after >= after], excluded, cuts)
         try:
             await _remove_parts(archive, survey, is_merging=bool(after))
             if due is None:
-                return made
+                return new_backups
             # Tests the permission to delete; a finished backup does not need this file.
             await archive.place.delete([f"{due.parts[-1].id}/started"])
         except StorageError as error:
             if error.sqlstate != "42501":
                 raise
             log.debug("backups are not merged: %s", error.message)
-            return made
-        if (merged := await _merge_parts(archive, due, rest)) is not None:
-            made.append(merged)
+            return new_backups
+        if (merged := await _merge_parts(archive, due, sleep_factor)) is not None:
+            new_backups.append(merged)
 
 
 async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -> None:
@@ -91,18 +91,18 @@ async def _remove_parts(archive: Archive, survey: Survey, *, is_merging: bool) -
     The files of a merge in progress look like such leftovers, so no leftovers are deleted while this process
     `is_merging`.
     """
-    ripe = _ripe(survey)
-    folders = [backup.id for backup in superseded(survey.superseded, ripe)]
+    past_grace = _ripe(survey)
+    folders = [backup.id for backup in superseded(survey.superseded, past_grace)]
     if not is_merging:
-        folders += _strays(survey, ripe)
+        folders += _stray_files(survey, past_grace)
     if not folders:
         return
     survey = await archive.survey(min(folders))  # check that the merged backups still exist
-    ripe = _ripe(survey)
+    past_grace = _ripe(survey)
     if not is_merging:
-        for names in _strays(survey, ripe).values():
+        for names in _stray_files(survey, past_grace).values():
             await archive.place.delete(names)
-    await remove_superseded(archive, survey, ripe)
+    await remove_superseded(archive, survey, past_grace)
     await archive.survey(min(folders))
 
 
@@ -115,13 +115,13 @@ def _ripe(survey: Survey) -> list[Backup]:
     ]
 
 
-def _strays(survey: Survey, ripe: Sequence[Backup]) -> dict[str, list[str]]:
+def _stray_files(survey: Survey, past_grace: Sequence[Backup]) -> dict[str, list[str]]:
     """Return the files of unfinished merges whose last part another merge has covered, keyed by folder id."""
     found: dict[str, list[str]] = {}
     for name, folder in survey.folders.items():
         for level, names in folder.names.strays:
             # The backup that ends at `since` is the last one of the previous run, and is not a part.
-            if any(backup.level >= level and id_of(backup.since) < name <= backup.id for backup in ripe):
+            if any(backup.level >= level and id_of(backup.since) < name <= backup.id for backup in past_grace):
                 found.setdefault(name, []).extend(names)
     return found
 
@@ -140,7 +140,7 @@ async def remove_superseded(archive: Archive, survey: Survey, by: Sequence[Backu
         await archive.place.delete([manifest])
 
 
-async def _merge_parts(archive: Archive, due: Merge, rest: float) -> Backup | None:
+async def _merge_parts(archive: Archive, due: Merge, sleep_factor: float) -> Backup | None:
     """Merge the parts. Returns None if a part is unreadable, or another process has merged or removed one."""
     first, last = due.parts[0], due.parts[-1]
     subfolder = f"merged-{due.level:02}-{archive.token()[:16]}-{last.id}"
@@ -150,7 +150,7 @@ async def _merge_parts(archive: Archive, due: Merge, rest: float) -> Backup | No
         return (await archive.survey(first.id)).usable
 
     try:
-        await _write_files(archive, due.parts, subfolder, files, rest)
+        await _write_files(archive, due.parts, subfolder, files, sleep_factor)
         merged = _merged(due, subfolder, files)
         if problem := await problem_of(archive, merged, unpacks=False):
             raise StorageError(f"a merged backup cannot be read back: {problem}")
@@ -247,8 +247,8 @@ async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs]:
                 raise damaged(name)
     except StorageError as error:
         names = await archive.place.names(backup.id)
-        is_whole = all(names.get(f"{backup.id}/{file.name}") == file.size for file in backup.files)
-        if error.sqlstate in ("XX001", "42501") or not is_whole:
+        is_complete = all(names.get(f"{backup.id}/{file.name}") == file.size for file in backup.files)
+        if error.sqlstate in ("XX001", "42501") or not is_complete:
             archive.unmergeable[backup.folder] = error
             log.warning("backup %s is not merged: %s", backup.id, error.message)
         raise
@@ -260,7 +260,7 @@ class _Sorter:
     def __init__(self, count: int) -> None:
         self._blocks: dict[int, Pairs] = {number: [] for number in range(count)}
         """The current block of each backup that is not exhausted."""
-        self._taken = [0] * count
+        self._consumed = [0] * count
         self._sorted: Pairs = []
         self._size = 0
         self.last = b""
@@ -273,14 +273,14 @@ class _Sorter:
 
     def hungry(self) -> list[int]:
         """Return the backups whose next block is needed."""
-        return [number for number, block in self._blocks.items() if self._taken[number] == len(block)]
+        return [number for number, block in self._blocks.items() if self._consumed[number] == len(block)]
 
     def feed(self, number: int, block: Pairs | None) -> None:
         """Supply the next block of a backup, or None if it has no more."""
         if block is None:
             del self._blocks[number]
         else:
-            self._blocks[number], self._taken[number] = block, 0
+            self._blocks[number], self._consumed[number] = block, 0
 
     def sort_into(self, writer: FileWriter) -> None:
         """Write versions until another block is needed or the file is full."""
@@ -297,12 +297,12 @@ class _Sorter:
 
     def _step(self) -> Pairs:
         """Return the next versions in order, up to a key below which no backup has any unread version."""
-        ends = {number: min(self._taken[number] + _STEP_PAIRS, len(block)) for number, block in self._blocks.items()}
+        ends = {number: min(self._consumed[number] + _STEP_PAIRS, len(block)) for number, block in self._blocks.items()}
         high = min(block[ends[number] - 1][0] for number, block in self._blocks.items())
         found: Pairs = []
         for number, block in self._blocks.items():
-            start = self._taken[number]
-            self._taken[number] = end = bisect_right(block, high, start, ends[number], key=_key)
+            start = self._consumed[number]
+            self._consumed[number] = end = bisect_right(block, high, start, ends[number], key=_key)
             found += block[start:end]
         found.sort(key=_key)
         return found

@@ -26,7 +26,7 @@ from shardforge.sql.stored.references import ROLES, Kind, pruned, references
 
 
 def roles_to_create(
-    objects: Sequence[Descriptor], theirs: Mapping[int, Role], known: Collection[int], *, in_rows: bool
+    objects: Sequence[Descriptor], backup_roles: Mapping[int, Role], known: Collection[int], *, in_rows: bool
 ) -> list[Role]:
     """Return a NOLOGIN role for each role that the objects refer to and that is not `known`.
 
@@ -37,13 +37,13 @@ def roles_to_create(
     names: dict[int, str] = {}
     for found in objects:
         for kind, oid in references(found):
-            if oid in theirs:
-                names[oid] = theirs[oid].name
+            if oid in backup_roles:
+                names[oid] = backup_roles[oid].name
             elif kind is Kind.OWNER and oid >= FIRST_USER_OID:
                 names[oid] = f"dropped_role_{oid}"
         in_rows |= isinstance(found, Table) and (found.schema_id, found.name) == (PG_TOAST, METADATA)
     if in_rows:
-        names |= {role.id: role.name for role in theirs.values()}
+        names |= {role.id: role.name for role in backup_roles.values()}
     return [Role(oid, name, login=False, checked=True) for oid, name in sorted(names.items()) if oid not in known]
 
 
@@ -52,11 +52,11 @@ def without_unknown_roles(found: Descriptor, known: Collection[int]) -> Descript
     return pruned(found, lambda one: one.kind not in ROLES or one.oid < FIRST_USER_OID or one.oid in known)[0]
 
 
-def check_owner(found: Descriptor, theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> None:
+def check_owner(found: Descriptor, backup_roles: Mapping[int, Role], namesakes: Mapping[int, Role]) -> None:
     """Raise 42501 if an object would run code or queries with a privilege that its owner did not have."""
     if not isinstance(found, Table | View | Routine) or found.owner not in namesakes or not _acts_as_owner(found):
         return
-    old, new = theirs[found.owner], namesakes[found.owner]
+    old, new = backup_roles[found.owner], namesakes[found.owner]
     if not old.superuser and (new.superuser or (new.bypass_rls and not old.bypass_rls)):
         attribute = "SUPERUSER" if new.superuser else "BYPASSRLS"
         raise QueryError(
@@ -72,32 +72,32 @@ def _acts_as_owner(found: Table | View | Routine) -> bool:
     return isinstance(found, View) or found.query is not None or bool(found.rules)
 
 
-def without_memberships(theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> set[int]:
+def without_memberships(backup_roles: Mapping[int, Role], namesakes: Mapping[int, Role]) -> set[int]:
     """Return the backup's roles that the cluster lacks, or has only as placeholders like those a restore creates."""
     groups = {group for role in namesakes.values() for group in role.member_of}
     used = {oid for oid, role in namesakes.items() if role.login or role.member_of or role.id in groups}
-    return theirs.keys() - used - {SUPERUSER}
+    return backup_roles.keys() - used - {SUPERUSER}
 
 
 class LostMemberships:
     """The memberships in a backup that are lost because they pass through a role in `without_memberships`."""
 
-    def __init__(self, theirs: Mapping[int, Role], missing: Collection[int]) -> None:
-        self._roles = {**PREDEFINED, **theirs}
+    def __init__(self, backup_roles: Mapping[int, Role], missing: Collection[int]) -> None:
+        self._roles = {**PREDEFINED, **backup_roles}
         self._groups: dict[int, tuple[set[int], set[int]]] = {}
         """For each role that loses a membership: the roles whose privileges it had, and those that it keeps."""
-        for oid in each(theirs if missing else ()):
-            before, after = self._reached(oid, ()), self._reached(oid, missing)
+        for oid in each(backup_roles if missing else ()):
+            before, after = self._inherited_roles(oid, ()), self._inherited_roles(oid, missing)
             if before != after:
                 self._groups[oid] = before, after
 
-    def _reached(self, start: int, missing: Collection[int]) -> set[int]:
-        found, waiting = {start}, [] if start in missing else [start]
-        while waiting:
-            if (role := self._roles.get(waiting.pop())) is not None:
+    def _inherited_roles(self, start: int, missing: Collection[int]) -> set[int]:
+        found, pending = {start}, [] if start in missing else [start]
+        while pending:
+            if (role := self._roles.get(pending.pop())) is not None:
                 groups = {one for one in role.member_of if one not in missing and inherits(role, one)} - found
                 found |= groups
-                waiting += groups
+                pending += groups
         return found
 
     def with_restrictions_kept(self, found: Descriptor, known: Collection[int]) -> Descriptor:
@@ -112,9 +112,9 @@ class LostMemberships:
         )
 
     def _kept(self, policy: Policy, known: Collection[int]) -> Policy:
-        freed = (
+        escaping = (
             oid
             for oid, (before, after) in each(self._groups.items())
             if oid in known and not before.isdisjoint(policy.roles) and after.isdisjoint(policy.roles)
         )
-        return replace(policy, roles=(*policy.roles, *freed))
+        return replace(policy, roles=(*policy.roles, *escaping))

@@ -20,7 +20,7 @@ Object = InSchema | Schema
 
 _QUOTED: Final = r'"(?:[^"]|"")+"'
 _QUALIFIED: Final = re.compile(rf'(?:({_QUOTED}|[^".]+)\.)?({_QUOTED}|[^".]+)')
-_WORDS: Mapping[type, str] = {
+_KIND_NAMES: Mapping[type, str] = {
     **KIND_OF,
     Table: "table",
     View: "view",
@@ -31,14 +31,14 @@ _WORDS: Mapping[type, str] = {
 
 def described(found: Object) -> str:
     """Describe an object for use in a notice."""
-    word = "materialized view" if isinstance(found, Table) and found.query is not None else _WORDS[type(found)]
+    word = "materialized view" if isinstance(found, Table) and found.query is not None else _KIND_NAMES[type(found)]
     return f'{word} "{found.name}"'
 
 
-def password_notices(living: Role, restored: Role) -> list[str]:
+def password_notices(existing: Role, restored: Role) -> list[str]:
     """Return a notice if the restore changes a role's password."""
-    fate = "removed: the backup has none" if restored.verifier is None else "replaced by that of the backup"
-    return [] if living.verifier == restored.verifier else [f'the password of role "{living.name}" is {fate}']
+    outcome = "removed: the backup has none" if restored.verifier is None else "replaced by that of the backup"
+    return [] if existing.verifier == restored.verifier else [f'the password of role "{existing.name}" is {outcome}']
 
 
 def unquoted(name: str) -> str:
@@ -66,32 +66,32 @@ def cut(name: str, ending: str = "") -> str:
 class Names:
     """The names that exist in the target database, and those that a restore has assigned."""
 
-    def __init__(self, inside: CatalogSnapshot, schemas: Mapping[int, Schema]) -> None:
+    def __init__(self, snapshot: CatalogSnapshot, schemas: Mapping[int, Schema]) -> None:
         """`schemas` are the backup's schemas. All method arguments use the backup's oids."""
-        self._inside = inside
+        self._snapshot = snapshot
         self._schemas = schemas
         self._taken: set[tuple[type | None, int, str]] = set()
 
     def schema(self, old: int) -> Schema | None:
         """Return the existing schema with the same name as a schema in the backup."""
         found = self._schemas.get(old)
-        return self._inside.schema_by_id(old) if found is None else self._inside.schema_by_name(found.name)
+        return self._snapshot.schema_by_id(old) if found is None else self._snapshot.schema_by_name(found.name)
 
     def living(self, like: InSchema, name: str) -> Relation | InSchema | None:
         """Return the existing object that would conflict with `like` under this name.
 
         The parameter types of a routine must already be mapped to the oids of the target database.
         """
-        inside, schema = self._inside, self.schema(like.schema_id)
+        snapshot, schema = self._snapshot, self.schema(like.schema_id)
         if schema is None:
             return None
         if isinstance(like, Routine):
-            others = (known.routine for known in inside.routines.named(name) if known.routine.schema_id == schema.id)
-            wanted = signature(like).removeprefix(like.name)
-            return next((other for other in others if signature(other) == name + wanted), None)
+            others = (known.routine for known in snapshot.routines.named(name) if known.routine.schema_id == schema.id)
+            arguments = signature(like).removeprefix(like.name)
+            return next((other for other in others if signature(other) == name + arguments), None)
         if isinstance(like, NamedObject):
-            return inside.objects.named(type(like), schema.id, name, method_of(like))
-        return inside.relation_in(schema, name) or inside.type_in(schema, name)
+            return snapshot.objects.named(type(like), schema.id, name, method_of(like))
+        return snapshot.relation_in(schema, name) or snapshot.type_in(schema, name)
 
     def is_free(self, like: InSchema, name: str) -> bool:
         """Whether the name is available for an object with the kind and schema of `like`."""

@@ -71,21 +71,21 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
 
     `backups` must have been listed before `held` was taken. Raises ForeignDestinationError.
     """
-    claims, last = await _last_claim(archive, backups, needs_key=not take_over)
+    claim_number, last = await _last_claim(archive, backups, needs_key=not take_over)
     owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
     elif owner and owner != held.cluster:
         raise ForeignDestinationError(f"the destination holds the backups of another cluster, {owner}")
-    elif _has_twin(backups, held):
+    elif _clone_has_backed_up(backups, held):
         raise ForeignDestinationError("this cluster's destination has a backup that was made by a copy of its disks")
     elif backups and not owner and not (held.last or held.full):
         log.warning("claiming a destination whose backups have no cluster id and are unknown to this cluster")
     claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over), archive.codec.key)
-    if claim == last and claims:
-        return claims, last.lineage
-    await _write_claim(archive, claims + 1, claim)
-    return claims + 1, claim.lineage
+    if claim == last and claim_number:
+        return claim_number, last.lineage
+    await _write_claim(archive, claim_number + 1, claim)
+    return claim_number + 1, claim.lineage
 
 
 def _lineage(last: Claim, backups: Sequence[Backup], held: Held, *, take_over: bool) -> Lineage:
@@ -108,16 +108,16 @@ async def inherit(
 
     `now` is a timestamp of this cluster. Raises ForeignDestinationError if a third cluster owns the destination.
     """
-    claims, last = await _last_claim(archive, backups)
+    claim_number, last = await _last_claim(archive, backups)
     owner = last.cluster
-    if claims and owner == cluster:
+    if claim_number and owner == cluster:
         return
     if owner not in ("", cluster, *predecessors):
         raise ForeignDestinationError(
             f"the destination now belongs to a cluster that this one has not followed, {owner}"
         )
     _check_order(backups, now)
-    await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now), archive.codec.key))
+    await _write_claim(archive, claim_number + 1, Claim(cluster, last.lineage.inherited(owner, now), archive.codec.key))
 
 
 async def _write_claim(archive: Archive, number: int, claim: Claim) -> None:
@@ -139,7 +139,7 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
     for number in count(claim + 1):
         later = await archive.document(claim_name(number), Claim)
         if isinstance(later, MissingKey):
-            raise _locked_out(later)
+            raise _missing_key_error(later)
         if not isinstance(later, Claim):
             return
         if later.cluster != cluster:
@@ -149,7 +149,7 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
 async def is_owner(archive: Archive, backups: Sequence[Backup], held: Held) -> bool:
     """Whether a cluster definitely owns a destination. Writes nothing. `backups` must be listed before `held`."""
     _, last = await _last_claim(archive, backups)
-    return last.cluster == held.cluster and not _has_twin(backups, held)
+    return last.cluster == held.cluster and not _clone_has_backed_up(backups, held)
 
 
 async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key: bool = True) -> tuple[int, Claim]:
@@ -168,17 +168,17 @@ async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key:
     if isinstance(last, Claim):
         return number, last
     if isinstance(last, MissingKey) and needs_key:
-        raise _locked_out(last)
-    named = (Claim(one.cluster, one.lineage, one.key) for one in reversed(backups) if one.cluster)
-    return number, next(named, Claim(""))
+        raise _missing_key_error(last)
+    reconstructed = (Claim(one.cluster, one.lineage, one.key) for one in reversed(backups) if one.cluster)
+    return number, next(reconstructed, Claim(""))
 
 
-def _locked_out(reason: MissingKey) -> QueryError:
+def _missing_key_error(reason: MissingKey) -> QueryError:
     hint = "Add that key. If it is lost, make one backup with `shardforge backup create --take-over`."
     return QueryError(f"the key of the destination has been changed: {reason}", "28P01", hint=hint)
 
 
-def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
+def _clone_has_backed_up(backups: Sequence[Backup], held: Held) -> bool:
     """Whether a clone of this cluster has made a backup: it has our cluster id, but is newer than any of ours."""
     recent = max(held.newest, held.timestamp - _REMEMBERED_US)
     return any(backup.cluster == held.cluster and backup.until > recent for backup in backups)

@@ -148,7 +148,7 @@ class Contents:
             elif isinstance(found, Database):
                 self.databases[found.id] = found
             else:
-                self.objects.setdefault(database, []).append(_usable(found))
+                self.objects.setdefault(database, []).append(_without_invalid_indexes(found))
                 if isinstance(found, Table) and (notices := _invalid_indexes(found)):
                     self.invalid_indexes[found.id] = notices
 
@@ -164,7 +164,7 @@ def _storage_of(found: Table | Sequence) -> int:
     return found.storage_id or found.id
 
 
-def _usable(found: Object) -> Object:
+def _without_invalid_indexes(found: Object) -> Object:
     """Return a table without the indexes that were still being built. Other objects are returned unchanged."""
     if isinstance(found, Table):
         return replace(found, indexes=tuple(index for index in found.indexes if index.state == "public"))
@@ -210,14 +210,14 @@ class Planner:
     async def plan(self, wanted: Selection) -> Plan:
         """Plan copies with new oids. Raises QueryError for a name conflict, or if the backup lacks the object."""
         if not wanted.is_everything:
-            self._know_roles()
+            self._map_existing_roles()
             database = self._contents.database(wanted.database)
             if wanted.table:
-                await self._table(database, wanted)
+                await self._plan_table(database, wanted)
             else:
                 await self._database(replace(database, name=cut(unquoted(wanted.name)) or database.name))
         else:
-            await self._all_roles()
+            await self._plan_all_roles()
             for database in self._contents.databases.values():
                 await self._database(database)
         rows, tables, in_rows, regs = tuple(self._rows), tuple(self._tables), self._types | self._roles, self._reg_map()
@@ -255,16 +255,16 @@ class Planner:
             self._add(home, found, new)
         return Plan(tuple(self._rows), tuple(self._tables), self._positions).with_notices(self._notices)
 
-    async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: OidMap) -> None:
-        """Add objects of the backup to the plan. Their new oids are added to `oids`, which `numbers` reads."""
+    async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], oid_map: OidMap) -> None:
+        """Add objects of the backup to the plan. Their new oids are added to `oids`, which `oid_map` reads."""
         await self._create_missing_roles(objects)
         oids |= self._roles
-        kept = [self._lost.with_restrictions_kept(without_unknown_roles(one, self._roles), oids) for one in objects]
-        for found in kept:
+        adjusted = [self._lost.with_restrictions_kept(without_unknown_roles(one, self._roles), oids) for one in objects]
+        for found in adjusted:
             check_owner(found, self._contents.roles, self._namesakes)
             await renumber(self._catalog, found, oids)
-        for found in kept:
-            self._add(0 if isinstance(found, Role | Database) else database, found, numbers.descriptor(found))
+        for found in adjusted:
+            self._add(0 if isinstance(found, Role | Database) else database, found, oid_map.descriptor(found))
         self._named |= oids
         self._types.update((old, new) for old, new in oids.items() if old >= RECORD_OIDS.start)
 
@@ -281,31 +281,31 @@ class Planner:
 
     # ---- roles -----------------------------------------------------------------------------------
 
-    async def _all_roles(self) -> None:
+    async def _plan_all_roles(self) -> None:
         """Plan all roles. Each replaces the existing role with the same name, and no other role is affected."""
         for role in self._contents.roles.values():
-            known = self._catalog.role_named(role.name)
-            self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
-            if known is not None:
-                self._notices.update(dict.fromkeys(password_notices(known, role), Omitted.PASSWORDS))
+            existing = self._catalog.role_named(role.name)
+            self._roles[role.id] = await self._catalog.new_oid() if existing is None else existing.id
+            if existing is not None:
+                self._notices.update(dict.fromkeys(password_notices(existing, role), Omitted.PASSWORDS))
         await self._make(0, [*self._contents.roles.values()], self._roles, OidMap(self._roles))
 
-    def _know_roles(self) -> None:
+    def _map_existing_roles(self) -> None:
         """Map each role of the backup to the existing role with the same name."""
-        theirs = self._contents.roles
-        for role in theirs.values():
-            known = self._catalog.role_named(role.name)
-            if known is not None:
-                self._namesakes[role.id], self._roles[role.id] = known, known.id
+        backup_roles = self._contents.roles
+        for role in backup_roles.values():
+            existing = self._catalog.role_named(role.name)
+            if existing is not None:
+                self._namesakes[role.id], self._roles[role.id] = existing, existing.id
             elif role.id == SUPERUSER:
                 self._roles[role.id] = SUPERUSER
-        self._lost = LostMemberships(theirs, without_memberships(theirs, self._namesakes))
+        self._lost = LostMemberships(backup_roles, without_memberships(backup_roles, self._namesakes))
 
     async def _create_missing_roles(self, objects: list[Descriptor], *, same_oids: bool = False) -> None:
         in_rows = REGROLE in self._reg_columns.types
         for role in roles_to_create(objects, self._contents.roles, self._roles, in_rows=in_rows):
-            if not same_oids and (known := self._catalog.role_named(role.name)) is not None:
-                self._roles[role.id] = known.id  # an earlier restore has created it
+            if not same_oids and (existing := self._catalog.role_named(role.name)) is not None:
+                self._roles[role.id] = existing.id  # an earlier restore has created it
                 continue
             self._roles[role.id] = role.id if same_oids else await self._catalog.new_oid()
             self._add(0, role, replace(role, id=self._roles[role.id]))
@@ -324,40 +324,40 @@ class Planner:
 
     async def _database(self, database: Database) -> None:
         objects = self._lasting(database)
-        known = self._catalog.database_named(database.name)
+        existing = self._catalog.database_named(database.name)
         # The built-in databases have fixed oids, which their copies must not get.
-        oids = self._roles | {database.id: await self._catalog.new_oid() if known is None else known.id}
-        if known is not None:
-            inside = self._catalog.current(database.name)
-            if any(True for _ in inside.relations()) or any(True for _ in inside.types()):
+        oids = self._roles | {database.id: await self._catalog.new_oid() if existing is None else existing.id}
+        if existing is not None:
+            snapshot = self._catalog.current(database.name)
+            if any(True for _ in snapshot.relations()) or any(True for _ in snapshot.types()):
                 raise QueryError(
                     f'database "{database.name}" already exists and is not empty',
                     "42P04",
                     hint=f'Restore it under another name: --database "{database.name}" --as NEW_NAME',
                 )
             for schema in (found for found in objects if isinstance(found, Schema)):
-                if (living := inside.schema_by_name(schema.name)) is not None:
-                    oids[schema.id] = living.id
-                elif inside.schema_by_id(schema.id) is not None:
+                if (existing_schema := snapshot.schema_by_name(schema.name)) is not None:
+                    oids[schema.id] = existing_schema.id
+                elif snapshot.schema_by_id(schema.id) is not None:
                     oids[schema.id] = await self._catalog.new_oid()
         self._reg_columns.add(objects, objects)
         await self._make(oids[database.id], [database, *objects], oids, OidMap(oids))
 
-    async def _table(self, database: Database, wanted: Selection) -> None:
-        inside = self._catalog.current(database.name)
+    async def _plan_table(self, database: Database, selection: Selection) -> None:
+        snapshot = self._catalog.current(database.name)
         objects = lasting(self._contents.objects.get(database.id, []))
-        copy = table_copy(objects, inside, wanted.table, wanted.name)
+        copy = table_copy(objects, snapshot, selection.table, selection.name)
         self._reg_columns.add(copy.made, objects)
-        oids = self._roles | copy.lent | {database.id: inside.database.id}
-        self._lent_types = lent_types(inside, copy.lent.values())
+        oids = self._roles | copy.lent | {database.id: snapshot.database.id}
+        self._lent_types = lent_types(snapshot, copy.lent.values())
         for found in copy.made:
             if found.id < FIRST_USER_OID:  # `public` needs a new oid, as a renamed schema may still have the old one
                 oids[found.id] = await self._catalog.new_oid()
         self._notices |= copy.notices
-        made: list[Descriptor] = [
-            as_restored(one, database, inside.database) if isinstance(one, Table) else one for one in copy.made
+        restored: list[Descriptor] = [
+            as_restored(one, database, snapshot.database) if isinstance(one, Table) else one for one in copy.made
         ]
-        await self._make(inside.database.id, made, oids, OidMap(oids, copy.namesakes))
+        await self._make(snapshot.database.id, restored, oids, OidMap(oids, copy.namesakes))
         for found in each(objects):
             for oid in self._reg_columns.nameable(found):
                 if (namesake := copy.namesake(oid)) is not None:

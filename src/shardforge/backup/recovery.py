@@ -43,7 +43,7 @@ BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=60
 UNDER_WAY: Final = 3
 """The number of pages in flight to the cluster."""
 
-_OUTDATED: Final = ("42704", "3D000", "0A000", "42710")
+_STALE_PLAN_SQLSTATES: Final = ("42704", "3D000", "0A000", "42710")
 """The SQLSTATEs that invalidate the plan: an object that it needs is gone or changed, or a name is now taken."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -79,10 +79,10 @@ async def restore(
     Raises LossError, before any row is sent, for a loss whose kind is not in `accept`.
     """
     state, losses = await State.find(archive, at, within_us), Losses(accept)
-    this_moment = f"--to {(_EPOCH + timedelta(microseconds=state.time_us)).isoformat()}"
+    to_option = f"--to {(_EPOCH + timedelta(microseconds=state.time_us)).isoformat()}"
     notices = await _lost_backups(archive, state) if at is None else []
     for notice in notices:
-        losses.add(Omitted.BACKUPS, notice, this_moment)
+        losses.add(Omitted.BACKUPS, notice, to_option)
     for notice in await _lost_slots(state) if wanted.is_everything else ():
         losses.add(Omitted.SLOTS, notice)
         notices.append(notice)
@@ -101,39 +101,39 @@ async def restore(
     total = 0
     gauge = Gauge(progress, state.size_bytes)
     position = landing.position
-    sending: deque[tuple[bytes, asyncio.Task[int]]] = deque()
+    in_flight: deque[tuple[bytes, asyncio.Task[int]]] = deque()
 
     async def next_taken() -> bytes:
         """Wait for the oldest page in flight, and return its last key. All earlier pages are already stored."""
         nonlocal total
-        last, task = sending[0]
+        last, task = in_flight[0]
         total += await task
-        sending.popleft()
+        in_flight.popleft()
         return last
 
     try:
         async with aclosing(state.blocks(landing.spans, landing.position, BLOCKS_BYTES)) as pages:
             async for page, last in pages:
                 data = _encode(page)
-                if len(sending) == UNDER_WAY:
+                if len(in_flight) == UNDER_WAY:
                     position = await next_taken()
                 call = partial(cluster.write, name, data, position)
-                sending.append((last, spawn(retry(partial(patient, call), BACKOFF, when=_lacks_worker))))
+                in_flight.append((last, spawn(retry(partial(patient, call), BACKOFF, when=_is_no_worker_error))))
                 gauge.tell(len(data), state.passed)
-        while sending:
+        while in_flight:
             await next_taken()
         gauge.end()
     except BaseException:  # also Ctrl-C
         if at is None:
-            log.warning("to resume this restore after a newer backup, add %s", this_moment)
+            log.warning("to resume this restore after a newer backup, add %s", to_option)
         raise
     finally:
-        for _, task in sending:
+        for _, task in in_flight:
             task.cancel()
     try:
         await patient(lambda: cluster.finish_restore(name))
     except DatabaseError as error:
-        if error.sqlstate in _OUTDATED:  # the next attempt needs a new plan
+        if error.sqlstate in _STALE_PLAN_SQLSTATES:  # the next attempt needs a new plan
             await patient(lambda: cluster.cancel_restore(name))
         raise
     return Restored(state.time_us, total, [*notices, *landing.notices])
@@ -165,12 +165,12 @@ async def _lost_slots(state: State) -> list[str]:
     ]
 
 
-def _lacks_worker(error: DatabaseError) -> bool:
+def _is_no_worker_error(error: DatabaseError) -> bool:
     """Whether the node had no free worker. This is retried without a deadline, as other jobs may take hours."""
     return error.sqlstate == NO_WORKER
 
 
-def _name(archive: Archive, state: State, wanted: Selection) -> str:
+def _name(archive: Archive, state: State, selection: Selection) -> str:
     """Return a deterministic name for a restore, so it can be resumed even if other backups cover its timestamp."""
-    what = (archive.header.place, state.at, wanted)
+    what = (archive.header.place, state.at, selection)
     return hashlib.sha256(_encode(what)).hexdigest()[:24]

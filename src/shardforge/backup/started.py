@@ -21,7 +21,7 @@ from shardforge.backup.process import Process
 from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.txn.feeds.history import Wanted
 
-OTHERS_SECONDS: Final = 7 * 86400
+ABANDONED_SECONDS: Final = 7 * 86400
 """The age at which an unfinished backup of another machine is removed."""
 NOBODY: Final = 0
 """The pid recorded for an abandoned backup. Any machine may resume it."""
@@ -93,4 +93,4 @@ def maker_of(started: Started, own: Process, *, is_making: bool, controls: str |
     else:
         maker = Maker.RUNNING if birth == started.birth else Maker.GONE
     age_us = own.wall_us() - Timeline(started.timeline).time_of(started.wanted.until)
-    return Maker.LONG_GONE if maker is not Maker.RUNNING and age_us >= OTHERS_SECONDS * 1_000_000 else maker
+    return Maker.LONG_GONE if maker is not Maker.RUNNING and age_us >= ABANDONED_SECONDS * 1_000_000 else maker

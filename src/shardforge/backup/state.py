@@ -32,7 +32,7 @@ Rows = list[tuple[bytes, bytes]]
 Versions = dict[bytes, bytes | None]
 """Rows by key, in key order. None marks a deleted row."""
 
-_AHEAD = 4
+_PREFETCH_BLOCKS = 4
 """The total number of blocks to prefetch across all backups. At least one block of each backup is prefetched."""
 
 
@@ -55,14 +55,14 @@ class _Reading(ABC):
         self._runs = self._new_runs()
 
     def _new_runs(self) -> list[_Run]:
-        ahead = max(1, _AHEAD // len(self.backups))
-        return [_Run(self._archive, backup, self._after, self.at, ahead) for backup in self.backups]
+        prefetch = max(1, _PREFETCH_BLOCKS // len(self.backups))
+        return [_Run(self._archive, backup, self._after, self.at, prefetch) for backup in self.backups]
 
     @abstractmethod
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
         """Return the backups to read instead, given that `last` covers the timestamp. Empty if `last` is unsuitable."""
 
-    async def _find_again(self) -> bool:
+    async def _switch_to_merged(self) -> bool:
         """After a failed read, switch to the merged backups that replaced ours. Returns False if there are none."""
         backups = await self._archive.backups()
         if {backup.folder for backup in self.backups} <= {backup.folder for backup in backups}:
@@ -75,7 +75,7 @@ class _Reading(ABC):
         self._runs = self._new_runs()
         return True
 
-    async def _lasting[T](
+    async def _read_resuming[T](
         self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes]]], behind: bytes
     ) -> AsyncGenerator[tuple[T, bytes]]:
         """Yield the batches that `read` produces after the key `behind`, each with its last key.
@@ -88,14 +88,14 @@ class _Reading(ABC):
                     async for part, behind in parts:
                         yield part, behind
             except StorageError:
-                if not await self._find_again():
+                if not await self._switch_to_merged():
                     raise
             else:
                 return
 
     async def versions(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Versions]:
         """Yield the versions of the keys after `behind` in the spans, which must be sorted and disjoint."""
-        async with aclosing(self._lasting(lambda key: _merged(self._runs, _left(spans, key)), behind)) as parts:
+        async with aclosing(self._read_resuming(lambda key: _merged(self._runs, _left(spans, key)), behind)) as parts:
             async for part, _ in parts:
                 yield part
 
@@ -110,7 +110,7 @@ class _Reading(ABC):
                 async for page, high in pages:
                     yield Blocks(self.at, page, outlook.after(high), self._after), high
 
-        return self._lasting(read, behind)
+        return self._read_resuming(read, behind)
 
 
 class Changes(_Reading):
@@ -120,7 +120,7 @@ class Changes(_Reading):
         super().__init__(archive, [backup], after, at)
 
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
-        return [last] if tells_changes(last, max(self._after, self.backups[0].after)) else []
+        return [last] if has_changes_since(last, max(self._after, self.backups[0].after)) else []
 
     async def written(self, span: Bounds) -> AsyncGenerator[Rows]:
         """Yield every row written in a span, including overwritten ones. After a merge, some may be yielded twice."""
@@ -132,7 +132,7 @@ class Changes(_Reading):
                     found = mvcc.all_pairs(pairs[first:end], self._after, self.at)
                     yield [(mvcc.key_of(key), value) for key, value in found if mvcc.is_row(key)], b""
 
-        async with aclosing(self._lasting(read, b"")) as parts:
+        async with aclosing(self._read_resuming(read, b"")) as parts:
             async for rows, _ in parts:
                 yield rows
 
@@ -142,13 +142,13 @@ class Changes(_Reading):
             try:
                 wanted = await self._runs[0].wanted(spans)
             except StorageError:
-                if not await self._find_again():
+                if not await self._switch_to_merged():
                     raise
             else:
                 return [mvcc.key_of(edge) for _, block in wanted for edge in (block.first, block.last)]
 
 
-def tells_changes(backup: Backup, after: int) -> bool:
+def has_changes_since(backup: Backup, after: int) -> bool:
     """Whether a backup has every key that changed after a timestamp.
 
     A full backup does not record the deletions before its `since`.
@@ -191,8 +191,8 @@ class State(_Reading):
         for backup in backups:
             if at < backup.until < at + within_us:
                 return cls(archive, chain(backups, backup), backup.until)
-        moment = shown(timeline_of(backups).time_of(at))
-        raise QueryError(f"the backups have no recovery point at {moment}", "22023", hint=_nearest(backups, at))
+        time_text = shown(timeline_of(backups).time_of(at))
+        raise QueryError(f"the backups have no recovery point at {time_text}", "22023", hint=_nearest(backups, at))
 
     @property
     def time_us(self) -> int:
@@ -216,8 +216,8 @@ class State(_Reading):
                 yield [(key, value) for key, value in part.items() if value is not None]
 
 
-def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
-    return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
+def _left(spans: Sequence[Bounds], after_key: bytes) -> list[Bounds]:
+    return [(max(start, after_key + b"\x00") if after_key else start, end) for start, end in spans if end > after_key]
 
 
 async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[tuple[Versions, bytes]]:
@@ -229,17 +229,17 @@ async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerat
             for failure in await asyncio.gather(*(front.fill() for front in fronts), return_exceptions=True):
                 if failure is not None:
                     raise failure
-            known = [front.last for front in fronts if front.last]
-            if not known:
+            last_keys = [front.last for front in fronts if front.last]
+            if not last_keys:
                 return
-            parts = [part for front in fronts if (part := front.take(min(known)))]
+            parts = [part for front in fronts if (part := front.take(min(last_keys)))]
             merged = parts[0]
             if len(parts) > 1:
-                every: Versions = {}
+                combined: Versions = {}
                 for part in parts:  # older ones first
-                    every.update(part)
-                merged = dict(sorted(every.items()))
-            yield merged, min(known)
+                    combined.update(part)
+                merged = dict(sorted(combined.items()))
+            yield merged, min(last_keys)
             await yield_now()  # this may run on a node that is serving clients
     finally:
         for front in fronts:
@@ -279,19 +279,19 @@ class _Front:
 class _Run:
     """Reads one backup of a chain as a sorted run."""
 
-    def __init__(self, archive: Archive, backup: Backup, after: int, at: Timestamp, ahead: int) -> None:
-        """`ahead` is the number of blocks to prefetch."""
+    def __init__(self, archive: Archive, backup: Backup, after: int, at: Timestamp, prefetch: int) -> None:
+        """`prefetch` is the number of blocks to prefetch."""
         self._archive = archive
         self._backup = backup
         self._after = after
         self._at = at
-        self._ahead = ahead
+        self._prefetch = prefetch
         self.wanted_bytes = self.done_bytes = 0
         """The bytes that the latest read needs, and the bytes that it has read so far."""
         self._indexes: dict[str, Sequence[Block]] = {}
 
     @contextmanager
-    def _naming_the_backup(self) -> Iterator[None]:
+    def _as_unreadable_error(self) -> Iterator[None]:
         try:
             yield
         except StorageError as error:
@@ -309,7 +309,7 @@ class _Run:
         for file in reversed(self._backup.files):
             name = f"{self._backup.id}/{file.name}"
             if name not in self._indexes:
-                with self._naming_the_backup():
+                with self._as_unreadable_error():
                     self._indexes[name] = (await self._archive.index(name, file.size)).blocks
             found.append((name, blocks := self._indexes[name]))
             if blocks and blocks[0].first < start:
@@ -329,7 +329,7 @@ class _Run:
             for block in blocks:
                 at = bisect_right(ends, block.first)  # the first span that does not end before it
                 is_inside = at < len(edges) and edges[at][0] <= block.last
-                if is_inside and (with_replaced or not _is_passed_over(block, before, self._at)):
+                if is_inside and (with_replaced or not _can_skip(block, before, self._at)):
                     wanted.append((name, block))
                 before = block.last
         self.wanted_bytes, self.done_bytes = sum(block.length for _, block in wanted), 0
@@ -339,18 +339,18 @@ class _Run:
         self, wanted: Sequence[tuple[str, Block]], fetch: Callable[[str, Block], Awaitable[T]]
     ) -> AsyncGenerator[tuple[Block, T]]:
         """Yield each block with its contents, prefetching the next ones."""
-        coming: list[asyncio.Future[T]] = []
+        pending: list[asyncio.Future[T]] = []
         try:
             for position in range(len(wanted)):
-                while len(coming) <= self._ahead and position + len(coming) < len(wanted):
-                    name, block = wanted[position + len(coming)]
-                    coming.append(spawn(fetch(name, block)))
-                with self._naming_the_backup():
-                    found = await coming.pop(0)
+                while len(pending) <= self._prefetch and position + len(pending) < len(wanted):
+                    name, block = wanted[position + len(pending)]
+                    pending.append(spawn(fetch(name, block)))
+                with self._as_unreadable_error():
+                    found = await pending.pop(0)
                 self.done_bytes += wanted[position][1].length
                 yield wanted[position][1], found
         finally:
-            for task in coming:
+            for task in pending:
                 task.cancel()
 
     async def packed(self, wanted: Sequence[tuple[str, Block]]) -> Source:
@@ -368,21 +368,21 @@ class _Run:
 
     async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions]:
         """Yield the newest versions of each block's keys in the spans. None marks a deleted row."""
-        done = b""
+        last_key = b""
         async with aclosing(self.pairs(spans)) as blocks:
             async for pairs in blocks:
                 for start in range(0, len(pairs), PAIRS_A_TURN):
-                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], self._after, self._at, done)
+                    newest = mvcc.newest_pairs(pairs[start : start + PAIRS_A_TURN], self._after, self._at, last_key)
                     if newest:
-                        done = mvcc.key_of(newest[-1][0])
+                        last_key = mvcc.key_of(newest[-1][0])
                         rows = {key[1:-8]: value if key[-1] & 1 else None for key, value in newest}
-                        if rows := _inside(rows, spans):
+                        if rows := _rows_in_spans(rows, spans):
                             yield rows
                     else:
                         await yield_now()  # a standby may skip almost all of a full backup
 
 
-def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:
+def _can_skip(block: Block, before: bytes, at: Timestamp) -> bool:
     """Whether a block has only versions of one key, none of which is the version visible at `at`.
 
     `before` is the last engine key before the block. Without this check, a row that was written a million times would
@@ -393,7 +393,7 @@ def _is_passed_over(block: Block, before: bytes, at: Timestamp) -> bool:
     return mvcc.key_of(block.first) == key and (is_decided or not mvcc.seen_by(block.last, at))
 
 
-def _inside(rows: Versions, spans: Sequence[Bounds]) -> Versions:
+def _rows_in_spans(rows: Versions, spans: Sequence[Bounds]) -> Versions:
     """Return the rows whose keys are in the spans."""
     keys = list(rows)
     at = bisect_right(spans, (keys[0], b"\xff" * 16)) - 1

@@ -42,12 +42,12 @@ _SQLSTATES: Final = {
     for sqlstate, codes in known.items()
     for code in codes.split()
 }
-_NOT_UNDERSTOOD: Final = ("BadRequest", "InvalidArgument", "InvalidRequest", "NotImplemented")
-_LIMITED_STORE: Final = (
+_UNSUPPORTED_CODES: Final = ("BadRequest", "InvalidArgument", "InvalidRequest", "NotImplemented")
+_LIMITED_STORE_HINT: Final = (
     "If the server supports no checksums, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required."
     " If it supports no conditional writes, set AWS_CONDITIONAL_PUT=disabled."
 )
-_ANSWER: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
+_XML_ERROR: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
 """Extracts the provider's error code and message from the XML in an obstore exception, which has no such fields."""
 _DELETION: Final = re.compile(r"\(code: ([\w.]+)\)")
 """Matches the code of a failed deletion within a successful batch response."""
@@ -58,14 +58,14 @@ _SECRET_LENGTH_MIN: Final = 6
 
 
 @contextmanager
-def failures(doing: str, provider: str) -> Iterator[None]:
+def failures(error_prefix: str, provider: str) -> Iterator[None]:
     """Convert any failure into StorageError. This includes obstore's panics, which are not an `Exception`."""
     try:
         yield
     except QueryError, KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:
-        raise _failure(doing, provider, error) from error
+        raise _failure(error_prefix, provider, error) from error
 
 
 def _credentials() -> dict[str, str]:
@@ -80,24 +80,24 @@ def without_credentials(text: str) -> str:
     return _URL_SECRETS.sub("", text)
 
 
-def _failure(doing: str, provider: str, error: BaseException) -> StorageError:
+def _failure(error_prefix: str, provider: str, error: BaseException) -> StorageError:
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return StorageError(f"{doing}: {error.strerror}", _FULL)
+        return StorageError(f"{error_prefix}: {error.strerror}", _FULL)
     text = str(error).partition("\n\nDebug source")[0].strip()
-    answer = _ANSWER.search(text)
-    code = found[1] if (found := answer or _DELETION.search(text)) else ""
+    xml_error = _XML_ERROR.search(text)
+    code = found[1] if (found := xml_error or _DELETION.search(text)) else ""
     # The rest of the response may echo the request, including its credentials.
-    reason = ": ".join(filter(None, answer.groups())) if answer else " ".join(text.split())
+    reason = ": ".join(filter(None, xml_error.groups())) if xml_error else " ".join(text.split())
     by_type = _DENIED if isinstance(error, PermissionDeniedError | PermissionError) else _FAILED
     sqlstate = _SQLSTATES.get((provider, code), by_type)
-    return StorageError(f"{doing}: {without_credentials(reason)}", sqlstate, hint=_hint(provider, code, error))
+    return StorageError(f"{error_prefix}: {without_credentials(reason)}", sqlstate, hint=_hint(provider, code, error))
 
 
 def _hint(provider: str, code: str, error: BaseException) -> str:
     if isinstance(error, InvalidPathError):
         return "Rename or remove the object with that name."
-    if provider == "AWS" and code in _NOT_UNDERSTOOD:
-        return _LIMITED_STORE
+    if provider == "AWS" and code in _UNSUPPORTED_CODES:
+        return _LIMITED_STORE_HINT
     # A key in JSON may legitimately end with a newline.
     padded = [name for name, value in _credentials().items() if value != value.strip() and "{" not in value]
     return f"{padded[0]} begins or ends with a space or a newline." if padded else ""

@@ -54,89 +54,89 @@ class TableCopy(NamedTuple):
     notices: Notices
 
 
-def table_copy(objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> TableCopy:
+def table_copy(objects: Sequence[Object], snapshot: CatalogSnapshot, table_name: str, name: str) -> TableCopy:
     """Plan the restore of one table from a database's `objects` into an existing database.
 
     An empty `name` keeps the table's name. Raises QueryError 42P01 if there is no such table, 42P07 if the name is
     taken, and 42704 if a required dependency is unavailable.
     """
-    return _Family(objects, inside, wanted, name).copy()
+    return _Family(objects, snapshot, table_name, name).copy()
 
 
 class _Family:
     """A table of a backup, with the objects that are restored along with it."""
 
-    def __init__(self, objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> None:
+    def __init__(self, objects: Sequence[Object], snapshot: CatalogSnapshot, table_name: str, name: str) -> None:
         self._objects = objects
         self._schemas = {found.id: found for found in objects if isinstance(found, Schema)}
-        self._holders = {oid: found for found in objects for oid in own_oids(found)}
-        self._names = Names(inside, self._schemas)
+        self._objects_by_oid = {oid: found for found in objects for oid in own_oids(found)}
+        self._names = Names(snapshot, self._schemas)
         self._notices: Notices = {}
-        self._root = root = self._table_named(wanted)
+        self._root = root = self._table_named(table_name)
         self._name = cut(unquoted(name)) or root.name
         if not self._names.is_free(root, self._name):
             hint = f"Give it another name: --as {self._name}_restored"
             raise QueryError(f'relation "{self._name}" already exists', "42P07", hint=hint)
         self._tables = self._with_descendants()
-        self._members: list[Member] = [*self._tables.values(), *self._belongings()]
-        self._new_names = {one.id: self._names.take(one, self._wanted_name(one)) for one in self._members}
+        self._members: list[Member] = [*self._tables.values(), *self._sequences_and_statistics()]
+        self._new_names = {one.id: self._names.take(one, self._preferred_name(one)) for one in self._members}
         self._own = {oid for one in self._members for oid in own_oids(one)}
         renamed = {oid for one in self._members if self._new_names[one.id] != one.name for oid in own_oids(one)}
-        self._around = Dependencies(inside, self._names, self._holders, self._own, renamed)
+        self._around = Dependencies(snapshot, self._names, self._objects_by_oid, self._own, renamed)
 
     def copy(self) -> TableCopy:
         """Return the plan. Raises QueryError 42704."""
-        around, made = self._around, []
+        around, copies = self._around, []
         try:
             for member in self._members:
-                new = self._table(member) if isinstance(member, Table) else self._belonging(member)
+                new = self._table(member) if isinstance(member, Table) else self._copy_dependent(member)
                 if new is not None:
                     around.provide(new)
-                    made.append(new)
+                    copies.append(new)
         except MissingError as error:
             message = f"the table needs {around.describe(error.reference.oid)}"
             raise QueryError(message, "42704", hint="Restore the whole database under another name.") from None
-        notices = self._notices | around.notices | dict.fromkeys(self._left_behind())
-        return TableCopy([*around.made.values(), *made], around.lent, around.namesakes, around.namesake, notices)
+        notices = self._notices | around.notices | dict.fromkeys(self._referrer_notices())
+        return TableCopy([*around.made.values(), *copies], around.lent, around.namesakes, around.namesake, notices)
 
     # ---- members of the family -------------------------------------------------------------------
 
-    def _table_named(self, wanted: str) -> Table:
+    def _table_named(self, table_name: str) -> Table:
         tables = (found for found in self._objects if isinstance(found, Table) and found.schema_id in self._schemas)
         by_name = {(self._schemas[table.schema_id].name, table.name): table for table in tables}
-        for reading in readings(wanted):
+        for reading in readings(table_name):
             if reading in by_name:
                 return by_name[reading]
-        raise QueryError(f'the backup has no table "{wanted}" at that time', "42P01")
+        raise QueryError(f'the backup has no table "{table_name}" at that time', "42P01")
 
     def _with_descendants(self) -> dict[int, Table]:
         """Return the table and its descendants, which are the tables whose rows a query of it returns."""
         found: dict[int, Table] = {}
-        waiting: list[Object] = [self._root]
-        for table in waiting:
+        pending: list[Object] = [self._root]
+        for table in pending:
             if isinstance(table, Table) and table.id not in found:
                 found[table.id] = table
                 children = () if table.inheritance is None else table.inheritance.children
-                waiting += [self._holders[oid] for oid in (*table.partitions, *children)]
+                pending += [self._objects_by_oid[oid] for oid in (*table.partitions, *children)]
         return found
 
-    def _belongings(self) -> Iterator[Member]:
+    def _sequences_and_statistics(self) -> Iterator[Member]:
         """The sequences and statistics of the tables."""
-        drawn = self._drawn_from() if self._name != self._root.name else {}
+        users = self._using_columns() if self._name != self._root.name else {}
         for found in self._objects:
             if isinstance(found, SequenceDescriptor | ExtendedStatistics) and self._is_linked(found):
                 yield found
-            elif isinstance(found, SequenceDescriptor) and found.id in drawn:
+            elif isinstance(found, SequenceDescriptor) and found.id in users:
                 # The table uses a sequence that it does not own. A renamed copy gets its own sequence, so that it does
                 # not use up the values of other tables. A table restored under its old name does not get here: it
                 # replaces the original, and keeps sharing the sequence so as not to repeat those tables' values.
-                table, column = drawn[found.id]
+                table, column = users[found.id]
                 yield replace(found, schema_id=table.schema_id, owned_by=(table.id, column.id), identity=False)
 
     def _is_linked(self, found: Object) -> bool:
         return any(kind is Kind.LINK and oid in self._tables for kind, oid in references(found))
 
-    def _drawn_from(self) -> dict[int, tuple[Table, Column]]:
+    def _using_columns(self) -> dict[int, tuple[Table, Column]]:
         """Map the oid of each object that a column uses to the first such column."""
         found: dict[int, tuple[Table, Column]] = {}
         for table in self._tables.values():
@@ -146,7 +146,7 @@ class _Family:
                         found.setdefault(oid, (table, column))
         return found
 
-    def _wanted_name(self, member: Member) -> str:
+    def _preferred_name(self, member: Member) -> str:
         """Return a member's preferred name. If the table is renamed, its descendants are named after the new name."""
         old = self._root.name
         if not isinstance(member, Table) or self._name == old:
@@ -155,21 +155,21 @@ class _Family:
 
     # ---- the copies ------------------------------------------------------------------------------
 
-    def _belonging(self, old: SequenceDescriptor | ExtendedStatistics) -> Object | None:
+    def _copy_dependent(self, old: SequenceDescriptor | ExtendedStatistics) -> Object | None:
         new = replace(old, name=self._new_names[old.id])
         missing = next((one for one in references(new) if not self._around.has(one)), None)
         if missing is not None:
             kind = Omitted.SEQUENCES if isinstance(old, SequenceDescriptor) else Omitted.STATISTICS
             self._notices[f"{described(old)} is left out: it needs {self._around.describe(missing.oid)}"] = kind
             return None
-        if old is not self._holders[old.id]:
+        if old is not self._objects_by_oid[old.id]:
             self._notices[f'{described(old)} is not shared: the copy has its own, "{new.name}"'] = None
         return new
 
     def _table(self, old: Table) -> Table:
         """Return the copy of a table, and add notices for the parts that it loses. Raises MissingError."""
         new, omissions = pruned(replace(old, triggers=(), rules=(), policies=()), self._around.has)
-        self._notices.update(notice for omission in omissions for notice in self._told(old, omission))
+        self._notices.update(notice for omission in omissions for notice in self._omission_notices(old, omission))
         # Triggers and rules would write to the existing tables that their definitions name.
         triggers = (one for one in old.triggers if one.parent not in self._own)
         self._notices |= {f'trigger "{one.name}" is left out': Omitted.TRIGGERS for one in triggers}
@@ -181,7 +181,7 @@ class _Family:
         query = None if new.query is None else replace(new.query, name=name)
         return replace(new, query=query, populated=new.populated or query is None, inheritance=self._inheritance(new))
 
-    def _told(self, table: Table, omission: Omission) -> Iterator[tuple[str, Omitted]]:
+    def _omission_notices(self, table: Table, omission: Omission) -> Iterator[tuple[str, Omitted]]:
         """Yield the notice for a part that a table has lost. A link that only mirrors another link has no notice."""
         holder, field, value, cause = omission
         needs = f"it needs {self._around.describe(cause.oid)}"
@@ -201,11 +201,11 @@ class _Family:
         elif field == "query":
             yield f"{described(table)} is restored as a plain table: {needs}", Omitted.QUERIES
         elif field == "bound":
-            parent = described(self._holders[cause.oid])
+            parent = described(self._objects_by_oid[cause.oid])
             remedy = "use ATTACH PARTITION to attach it again"
             yield f"{described(table)} is no longer a partition of {parent}: {remedy}", Omitted.PARENTS
         elif field == "parents":
-            parent = described(self._holders[cause.oid])
+            parent = described(self._objects_by_oid[cause.oid])
             remedy = "use INHERIT to add the parent again"
             yield f"{described(table)} no longer inherits from {parent}: {remedy}", Omitted.PARENTS
         elif cause.kind is not Kind.LINK:
@@ -223,16 +223,16 @@ class _Family:
 
     def _inheritance(self, table: Table) -> Inheritance | None:
         """Recompute a table's inheritance from its remaining parents. Whatever none of them provides becomes local."""
-        place = table.inheritance or Inheritance()
-        if not place.parents and not place.children:
+        inheritance = table.inheritance or Inheritance()
+        if not inheritance.parents and not inheritance.children:
             return None
-        parents = [self._tables[oid] for oid in place.parents]
+        parents = [self._tables[oid] for oid in inheritance.parents]
         columns = [column.name for parent in parents for column in parent.columns if not column.dropped]
         checks = [check.name for parent in parents for check in parent.checks if not check.no_inherit]
         return replace(
-            place,
-            columns=_descents(place.columns, {one.id: columns.count(one.name) for one in table.columns}),
-            checks=_descents(place.checks, {one.oid: checks.count(one.name) for one in table.checks}),
+            inheritance,
+            columns=_descents(inheritance.columns, {one.id: columns.count(one.name) for one in table.columns}),
+            checks=_descents(inheritance.checks, {one.oid: checks.count(one.name) for one in table.checks}),
         )
 
     def _policies(self, table: Table) -> tuple[Policy, ...]:
@@ -278,7 +278,7 @@ class _Family:
                 node["relname"] = self._new_names[oid]
         return replace(query, query=deparse_statement(tree), former_names=tuple(sorted(aliases)))
 
-    def _left_behind(self) -> Iterator[str]:
+    def _referrer_notices(self) -> Iterator[str]:
         """Yield notices for the backup's other objects that referred to a table of the family."""
         for found in self._objects:
             if found.id in self._own or found.id in self._around.made:

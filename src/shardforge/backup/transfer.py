@@ -48,11 +48,11 @@ class Parts:
         """
         if not offset and not left:
             return part
-        known = self._lists.setdefault(number, bytearray())
-        if len(known) != offset:
+        buffer = self._lists.setdefault(number, bytearray())
+        if len(buffer) != offset:
             del self._lists[number]
             raise again("parts of the rows are missing")
-        known += part
+        buffer += part
         if not left:
             return bytes(self._lists.pop(number))
         while len(self._lists) > LISTS_MAX:

@@ -35,10 +35,10 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
     done = 0
     while True:
         usable, unusable, *_ = await archive.survey()
-        asked = [backup for backup in usable if only in ("", backup.id)]
-        asked = asked or [backup for backup in usable if backup.stands_for(only)]
-        wanted = {one.folder: one for backup in asked for one in chain(usable, backup)}
-        unread = [backup for folder, backup in sorted(wanted.items()) if folder not in problems]
+        selected = [backup for backup in usable if only in ("", backup.id)]
+        selected = selected or [backup for backup in usable if backup.stands_for(only)]
+        to_verify = {one.folder: one for backup in selected for one in chain(usable, backup)}
+        unread = [backup for folder, backup in sorted(to_verify.items()) if folder not in problems]
         total = done + sum(backup.size for backup in unread)
         for backup in unread:
             problems[backup.folder] = await problem_of(archive, backup, progress, done, total)
@@ -46,7 +46,7 @@ async def verify(archive: Archive, only: str = "", progress: Progress = silent) 
             progress(done, total)
         if not any(problems[backup.folder] for backup in unread):
             found = [Verified(name, why) for name, why in unusable.items() if only in ("", name.partition("/")[0])]
-            return sorted(found + [Verified(backup.id, problems[folder]) for folder, backup in wanted.items()])
+            return sorted(found + [Verified(backup.id, problems[folder]) for folder, backup in to_verify.items()])
 
 
 def expendable(backups: Sequence[Backup], since: int, bases: Collection[str] = ()) -> list[Backup]:
@@ -74,16 +74,16 @@ async def prune(archive: Archive, since: int) -> list[str]:
     if not any(await _doomed(archive, await archive.known(), since)):
         return []
     survey = await archive.survey()
-    old, gone, left = await _doomed(archive, survey, since)
+    old, removed, leftovers = await _doomed(archive, survey, since)
     kept = (backup.id for backup in survey.usable if backup.full and backup not in old)
     if not any(f"{full}/header" in survey.folders[full].names.sizes for full in kept):
         await check_header(archive.place, archive.header)  # its last copy may be about to be deleted
     await remove_superseded(archive, survey, old)  # else the parts of a merged backup would become usable again
-    for name in left:
+    for name in leftovers:
         await archive.discard_unfinished(name)
-    for name in sorted(gone, key=lambda name: name in survey.unusable):  # unusable ones last: deleting them may fail
+    for name in sorted(removed, key=lambda name: name in survey.unusable):  # unusable ones last: deleting them may fail
         await archive.remove(name)
-    return gone
+    return removed
 
 
 async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Backup], list[str], list[str]]:
@@ -96,10 +96,10 @@ async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Ba
     bases = {started.base for started in unfinished.values() if started is not None}
     superseded = max((backup.id for backup in survey.usable if backup.full and backup.time_us <= since), default="")
     old = expendable(survey.usable, since, bases)
-    gone = [backup.id for backup in old] + [name for name in survey.unusable if name < superseded]
-    left = [name for name, started in unfinished.items() if started is None]
+    removed = [backup.id for backup in old] + [name for name in survey.unusable if name < superseded]
+    leftovers = [name for name, started in unfinished.items() if started is None]
     spared = (name for name, folder in survey.folders.items() if folder.names.is_unfinished and name not in unfinished)
-    return old, sorted(gone, reverse=True), left + [name for name in spared if name < superseded]
+    return old, sorted(removed, reverse=True), leftovers + [name for name in spared if name < superseded]
 
 
 def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
@@ -112,11 +112,11 @@ def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
         needs.setdefault(backup.id, set()).add(backup.key)  # it may be unusable only because another key is missing
     # The key of a manifest in cold storage is unknown.
     unread = max(survey.unusable.keys() - read.keys() - survey.locked.keys(), default="").partition("/")[0]
-    otherwise = f"may be needed up to backup {unread}, which cannot be read" if unread else "is not needed here"
+    unused_text = f"may be needed up to backup {unread}, which cannot be read" if unread else "is not needed here"
     lines = []
     for key in keys:
         last = max((name for name, needed in needs.items() if key.id in needed), default="")
-        use = f"is needed up to backup {last}" if last else otherwise
+        use = f"is needed up to backup {last}" if last else unused_text
         lines.append(f"{name_of(key.id)}, in line {key.line} of the key file, {'writes' if key is keys[0] else use}")
     missing = {why: name for name, why in survey.locked.items()}
     return lines + [f"{why}: up to backup {name.partition('/')[0]}" for why, name in missing.items()]

@@ -71,30 +71,30 @@ def _visible(cells: Sequence[str]) -> tuple[list[str], list[int]]:
     if not cells:
         return [], []
     text = without_controls(_SEPARATOR.join(cells))
-    shown = text.split(_SEPARATOR)
+    escaped = text.split(_SEPARATOR)
     if "\t" in text:
-        shown = ["\n".join(map(_without_tabs, cell.split("\n"))) if "\t" in cell else cell for cell in shown]
-        text = _SEPARATOR.join(shown)
-    spans = shown if text.isascii() else _as_wide(text).split(_SEPARATOR)
-    return shown, [max(map(len, span.split("\n"))) for span in spans] if "\n" in text else list(map(len, spans))
+        escaped = ["\n".join(map(_without_tabs, cell.split("\n"))) if "\t" in cell else cell for cell in escaped]
+        text = _SEPARATOR.join(escaped)
+    spans = escaped if text.isascii() else _display_width_text(text).split(_SEPARATOR)
+    return escaped, [max(map(len, span.split("\n"))) for span in spans] if "\n" in text else list(map(len, spans))
 
 
 def without_controls(text: str) -> str:
     """Escape the control characters in `text`, except tabs and newlines."""
-    return _CONTROL.sub(_spelled, text)
+    return _CONTROL.sub(_escape_control, text)
 
 
-def _spelled(found: re.Match[str]) -> str:
+def _escape_control(found: re.Match[str]) -> str:
     code = ord(found[0])
     return "\\r" if found[0] == "\r" else f"\\x{code:02X}" if code < 0x80 else f"\\u{code:04X}"
 
 
 def _without_tabs(line: str) -> str:
     *before, last = line.split("\t")
-    return "".join(part + " " * (8 - len(_as_wide(part)) % 8) for part in before) + last
+    return "".join(part + " " * (8 - len(_display_width_text(part)) % 8) for part in before) + last
 
 
-def _as_wide(text: str) -> str:
+def _display_width_text(text: str) -> str:
     """Return a string whose length is the display width of `text`, by repeating or dropping characters."""
     return text.translate({ord(character): character * _width(character) for character in set(text)})
 
@@ -105,10 +105,10 @@ def _width(character: str) -> int:
     return 2 if unicodedata.east_asian_width(character) in ("W", "F") else 1
 
 
-def _padded(cells: list[str], widths: list[int], width: int, side: str, *, is_last: bool) -> list[str]:
+def _padded(cells: list[str], widths: list[int], width: int, align: str, *, is_last: bool) -> list[str]:
     """Pad each line of each cell to the column width. The last column gets no trailing spaces."""
     end = "" if is_last else " "
-    if side == ">":
+    if align == ">":
         return [" " * (width - own) + cell + end for cell, own in zip(cells, widths, strict=True)]
     padded = cells if is_last else [cell + " " * (width - own + 1) for cell, own in zip(cells, widths, strict=True)]
     return [
@@ -125,10 +125,10 @@ def _marked(cell: str) -> list[tuple[str, str]]:
     return [*((line, "+") for line in continued), (last, " ")]
 
 
-def _pad(line: str, width: int, side: str) -> str:
-    room = width - len(line if line.isascii() else _as_wide(line))
-    before = room // 2 if side == "^" else 0
-    return " " * before + line + " " * (room - before)
+def _pad(line: str, width: int, align: str) -> str:
+    padding = width - len(line if line.isascii() else _display_width_text(line))
+    before = padding // 2 if align == "^" else 0
+    return " " * before + line + " " * (padding - before)
 
 
 def _side_by_side(cells: Sequence[Sequence[str]], blanks: Sequence[str], margin: str) -> Iterator[str]:

@@ -73,7 +73,7 @@ def seconds_in(text: str) -> int:
         raise typer.BadParameter(f'"{text}" is not a duration such as 10m, 12h or 7d') from None
 
 
-def moment_in(text: str) -> datetime:
+def parse_time(text: str) -> datetime:
     """Parse a time such as '2026-12-18 14:03:07'. Without a time zone, this machine's is used."""
     try:
         return datetime.fromisoformat(text).astimezone()
@@ -83,15 +83,15 @@ def moment_in(text: str) -> datetime:
 
 def _run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run `work` and return its result. Its warnings, such as those about corrupt backups, go to stderr."""
-    log, shown = logging.getLogger("shardforge.backup"), logging.StreamHandler()
-    shown.setFormatter(logging.Formatter("shardforge: %(message)s"))
-    log.addHandler(shown)
+    log, handler = logging.getLogger("shardforge.backup"), logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("shardforge: %(message)s"))
+    log.addHandler(handler)
     try:
         return asyncio.run(work)
     except DatabaseError as error:
         fail(error)
     finally:
-        log.removeHandler(shown)
+        log.removeHandler(handler)
 
 
 async def _archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
@@ -118,7 +118,7 @@ async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None
         return await work(show)
 
 
-def _line(backup: Backup) -> str:
+def _summary_line(backup: Backup) -> str:
     from shardforge.backup.state import shown
 
     what = "everything" if backup.full else "changes only"
@@ -154,7 +154,7 @@ def create(
             making = partial(make, RemoteCluster(client.call), archive, full=full, take_over=take_over)
             return await _with_progress("backup", lambda progress: making(progress=progress))
 
-    typer.echo(_line(_run(work())))
+    typer.echo(_summary_line(_run(work())))
 
 
 @app.command("run")
@@ -173,8 +173,8 @@ def run_(
 
     Each backup includes every change since the previous one, so you can restore to any second.
     """
-    seconds, kept = seconds_in(every), seconds_in(keep) if keep else 0
-    _run(_repeat(destination, key_file, with_tls(remote, tls), seconds, kept))
+    seconds, keep_seconds = seconds_in(every), seconds_in(keep) if keep else 0
+    _run(_repeat(destination, key_file, with_tls(remote, tls), seconds, keep_seconds))
 
 
 async def _repeat(destination: str, key_file: Path | None, remote: Remote, every: int, keep: int) -> None:
@@ -202,7 +202,7 @@ class _Printer:
         """Print nothing, since the destination's id is of no use to the user."""
 
     def made(self, backup: Backup, spans: Spans) -> None:
-        typer.echo(_line(backup))
+        typer.echo(_summary_line(backup))
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:
         from shardforge.backup.ownership import ForeignDestinationError
@@ -262,12 +262,12 @@ def list_(
         return
     table = Table("backup", "contents", "size", "duration")
     for one in backups:
-        carries = "everything" if one.full else "every change" if one.since < one.until else "changes only"
-        table.add_row(one.id, carries, filesize.decimal(one.size), f"{one.seconds:.1f} s")
+        contents = "everything" if one.full else "every change" if one.since < one.until else "changes only"
+        table.add_row(one.id, contents, filesize.decimal(one.size), f"{one.seconds:.1f} s")
     console = Console()
     console.print(table)
-    for cluster, some in groupby((one for one in backups if one.cluster), key=lambda one: one.cluster):
-        console.print(f"made by cluster {cluster}: from {next(some).id} on", soft_wrap=True)
+    for cluster, group in groupby((one for one in backups if one.cluster), key=lambda one: one.cluster):
+        console.print(f"made by cluster {cluster}: from {next(group).id} on", soft_wrap=True)
     for line in keys:
         console.print(line, soft_wrap=True)
     timeline = timeline_of(backups)
@@ -298,19 +298,19 @@ def verify(
             raise QueryError(f'there is no backup "{backup}" at that destination', "58P01")
         for one in found:
             typer.echo(f"backup {one.backup}: {one.problem or 'intact'}")
-        whole = not any(one.problem for one in found)
-        if whole and trial:
+        is_intact = not any(one.problem for one in found)
+        if is_intact and trial:
             from shardforge.cli.trial import trial_restore
 
             backups, newest = await archive.backups(), found[-1].backup
             # The backup may have been merged into another one since it was verified.
             until = next((one.until for one in backups if one.stands_for(newest)), None)
-            tried = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
-            typer.echo("\n".join(tried.lines))
-            whole = "broken" not in tried.states
-            if whole and "unchecked" in tried.states:
+            trial_result = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
+            typer.echo("\n".join(trial_result.lines))
+            is_intact = "broken" not in trial_result.states
+            if is_intact and "unchecked" in trial_result.states:
                 raise typer.Exit(EXIT_UNCHECKED)
-        return whole
+        return is_intact
 
     if not _run(work()):
         raise typer.Exit(EXIT_DAMAGED)
@@ -362,7 +362,7 @@ def restore(
         raise typer.BadParameter("--table needs --database")
     if name and not database:
         raise typer.BadParameter("--as needs --database")
-    at = moment_in(to) if to else None
+    at = parse_time(to) if to else None
     remote = with_tls(remote, tls)
 
     async def work() -> None:
@@ -376,14 +376,14 @@ def restore(
         async with _client(remote) as client:
             cluster = RemoteCluster(client.call)
             wanted = Selection(database, table, name)
-            found = await _with_progress(
+            restored = await _with_progress(
                 "restore", lambda progress: bring(cluster, archive, moment, within_us, wanted, progress, accept or ())
             )
-        for notice in found.notices:
+        for notice in restored.notices:
             typer.echo(notice)
-        called = name or table or database
-        called = called if '"' in called else f'"{called}"'
-        what = f"table {called}" if table else f"database {called}" if database else "the cluster"
-        typer.echo(f"{what} is restored as of {shown(found.at)}")
+        label = name or table or database
+        label = label if '"' in label else f'"{label}"'
+        what = f"table {label}" if table else f"database {label}" if database else "the cluster"
+        typer.echo(f"{what} is restored as of {shown(restored.at)}")
 
     _run(work())

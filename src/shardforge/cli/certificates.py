@@ -48,8 +48,8 @@ def ca(folder: Folder = DEFAULT_FOLDER, days: Days = 3650) -> None:
             "Replacing it would invalidate every certificate that it has signed. Choose another directory with --dir."
         )
         fail(QueryError(f'"{folder}" already contains a certificate authority', "58P02", hint=hint))
-    for name, whose in ((NODE_AUTHORITY, "nodes"), (CLIENT_AUTHORITY, "clients")):
-        _write_pair(folder / name, *new_authority(f"ShardForge {whose}", days))
+    for name, purpose in ((NODE_AUTHORITY, "nodes"), (CLIENT_AUTHORITY, "clients")):
+        _write_pair(folder / name, *new_authority(f"ShardForge {purpose}", days))
     typer.echo(f"{folder}: created a certificate authority, valid for {days} days")
 
 
@@ -84,11 +84,11 @@ def client(
     """Create or renew the client certificate of a role, for login rules that use the cert method."""
     if "/" in role or role.startswith(".") or not 0 < len(role.encode()) < 64:
         raise typer.BadParameter(f'"{role}" is not valid as both a role name and a directory name')
-    own = folder / role
-    _check_unshared(own, "node.key", "a node")
-    _sign(folder / CLIENT_AUTHORITY, own / f"client.{role}", role, [], days)
-    _copy_certificate(folder / NODE_AUTHORITY, own)
-    typer.echo(f"{own}: pass this directory to --certs for role {role} (valid for {days} days)")
+    directory = folder / role
+    _check_unshared(directory, "node.key", "a node")
+    _sign(folder / CLIENT_AUTHORITY, directory / f"client.{role}", role, [], days)
+    _copy_certificate(folder / NODE_AUTHORITY, directory)
+    typer.echo(f"{directory}: pass this directory to --certs for role {role} (valid for {days} days)")
 
 
 def _checked(host: str) -> str:
@@ -122,9 +122,9 @@ def _write_pair(stem: Path, certificate: bytes, key: bytes) -> None:
     _write(Path(f"{stem}.crt"), certificate)
 
 
-def _copy_certificate(authority: Path, own: Path) -> None:
+def _copy_certificate(authority: Path, directory: Path) -> None:
     try:
-        _write(own / f"{authority.name}.crt", Path(f"{authority}.crt").read_bytes())
+        _write(directory / f"{authority.name}.crt", Path(f"{authority}.crt").read_bytes())
     except OSError as error:
         _fail_without_authority(error)
 

@@ -48,27 +48,27 @@ EXIT_INCOMPLETE = 3
 EXIT_BY_HEALTH = {"healthy": 0, "degraded": 1, "unavailable": 3}
 
 
-def ask_status(remote: Remote | str) -> dict[str, Any]:
+def fetch_status(remote: Remote | str) -> dict[str, Any]:
     """Fetch the cluster's status document from a node. Raises DatabaseError."""
     status: dict[str, Any] = json.loads((Remote(remote) if isinstance(remote, str) else remote).ask("status"))
     return status
 
 
 def _show(
-    ask: Callable[[], dict[str, Any]], show: Callable[[dict[str, Any]], list[Table]], *, as_json: bool, watch: bool
+    fetch: Callable[[], dict[str, Any]], render: Callable[[dict[str, Any]], list[Table]], *, as_json: bool, watch: bool
 ) -> dict[str, Any]:
     """Fetch and print a document, repeatedly if `watch` is set. Returns the last one fetched."""
-    console, found = Console(markup=False), ask()
+    console, found = Console(markup=False), fetch()
     if as_json:
         typer.echo(json.dumps(found, indent=2))
     elif not watch:
-        console.print(*show(found))
+        console.print(*render(found))
     else:
         with suppress(KeyboardInterrupt), Live(console=console, refresh_per_second=4) as live:
             while True:
-                live.update(Group(*show(found)))
+                live.update(Group(*render(found)))
                 time.sleep(WATCH_SECONDS)
-                found = ask()
+                found = fetch()
     return found
 
 
@@ -90,7 +90,7 @@ def status(
     if locks:
         _show(lambda: json.loads(remote.ask("locks")), tables.locks, as_json=json_, watch=watch)
     show = tables.jobs if jobs else tables.whole
-    found = ask_status(remote) if locks else _show(partial(ask_status, remote), show, as_json=json_, watch=watch)
+    found = fetch_status(remote) if locks else _show(partial(fetch_status, remote), show, as_json=json_, watch=watch)
     if check:
         raise typer.Exit(EXIT_BY_HEALTH[found["health"]])
 
@@ -99,21 +99,21 @@ def status(
 @with_remote
 def nodes(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """List the nodes with their addresses, liveness and replica counts."""
-    _show(partial(ask_status, remote), lambda found: [tables.nodes(found)], as_json=json_, watch=watch)
+    _show(partial(fetch_status, remote), lambda found: [tables.nodes(found)], as_json=json_, watch=watch)
 
 
 @app.command()
 @with_remote
 def shards(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """List the shards with their leaders, voters, learners and replication lag."""
-    _show(partial(ask_status, remote), lambda found: [tables.shards(found)], as_json=json_, watch=watch)
+    _show(partial(fetch_status, remote), lambda found: [tables.shards(found)], as_json=json_, watch=watch)
 
 
 @app.command()
 @with_remote
 def events(remote: Remote, json_: JsonOption = False, watch: WatchOption = False) -> None:
     """List the cluster's recent events."""
-    _show(partial(ask_status, remote), lambda found: [tables.events(found)], as_json=json_, watch=watch)
+    _show(partial(fetch_status, remote), lambda found: [tables.events(found)], as_json=json_, watch=watch)
 
 
 @app.command()
@@ -160,14 +160,14 @@ def leave(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
 
     Removing the first process of a machine also removes the machine's other processes.
     """
-    _take_out(remote, "leave", node, yes=yes)
+    _remove_node(remote, "leave", node, yes=yes)
 
 
 @app.command()
 @with_remote
 def decommission(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
     """Remove a node that is permanently down from the cluster."""
-    _take_out(remote, "decommission", node, yes=yes)
+    _remove_node(remote, "decommission", node, yes=yes)
 
 
 @app.command()
@@ -197,14 +197,14 @@ def rotate_key(remote: Remote) -> None:
 
     Afterwards the old key is rejected, and so are nodes that have left the cluster.
     """
-    members, goal = _active_members(remote), _ask_rotation(remote, 0)[0]
+    members, goal = _active_members(remote), _poll_rotation(remote, 0)[0]
     try:
         _await_rotation(remote, goal)
         while gone := members - (members := _active_members(remote)):
             typer.echo(
                 f"node {min(gone)} was removed during the rotation and may know the new key: rotating again", err=True
             )
-            _await_rotation(remote, _ask_rotation(remote, 0)[0])
+            _await_rotation(remote, _poll_rotation(remote, 0)[0])
     except KeyboardInterrupt, DatabaseError:
         typer.echo(
             "The rotation may still finish, but the old key may still be valid. Run this command again.", err=True
@@ -218,10 +218,10 @@ def rotate_key(remote: Remote) -> None:
 
 
 def _active_members(remote: Remote) -> set[int]:
-    return {node["id"] for node in ask_status(remote)["nodes"] if node["state"] == "active"}
+    return {node["id"] for node in fetch_status(remote)["nodes"] if node["state"] == "active"}
 
 
-def _ask_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
+def _poll_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
     """Poll a key rotation, or start one if `goal` is 0.
 
     Returns the goal that identifies the rotation, whether it is done, and what it is waiting for.
@@ -231,59 +231,59 @@ def _ask_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
 
 
 def _await_rotation(remote: Remote, goal: int) -> None:
-    told, answered = "", time.monotonic()
+    reported, responded_at = "", time.monotonic()
     while True:
         try:
-            _, done, obstacle = _ask_rotation(remote, goal)
-            answered = time.monotonic()
+            _, done, obstacle = _poll_rotation(remote, goal)
+            responded_at = time.monotonic()
         except DatabaseError:  # the last step also closes this connection, and the controller may change
-            if time.monotonic() > answered + SILENCE_SECONDS:
+            if time.monotonic() > responded_at + SILENCE_SECONDS:
                 raise
-            done, obstacle = False, told
+            done, obstacle = False, reported
         if done:
             return
-        if obstacle and obstacle != told:
+        if obstacle and obstacle != reported:
             typer.echo(f"waiting: {obstacle}", err=True)
-        told = obstacle
+        reported = obstacle
         time.sleep(WATCH_SECONDS)
 
 
-def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:
+def _remove_node(remote: Remote, method: str, node_name: str, *, yes: bool) -> None:
     """Request the removal of a node, and show progress until the node is gone."""
-    found = ask_status(remote)
-    node = resolve(found, given)
-    if not yes and (loss := copies_lost(found, node)):
+    document = fetch_status(remote)
+    node = resolve(document, node_name)
+    if not yes and (loss := copies_lost(document, node)):
         _confirm(loss)
     remote.ask(method, msgspec.msgpack.encode(node))
     with Progress() as progress:
         task: TaskID | None = None
         while True:
-            found = ask_status(remote)
-            shards = found["shards"]
-            going = {one["id"] for one in found["nodes"] if node in (one["id"], one.get("machine"))}
-            held = sum(not going.isdisjoint((*s["voters"], *s["voters_outgoing"], *s["learners"])) for s in shards)
+            document = fetch_status(remote)
+            shards = document["shards"]
+            leaving = {one["id"] for one in document["nodes"] if node in (one["id"], one.get("machine"))}
+            held = sum(not leaving.isdisjoint((*s["voters"], *s["voters_outgoing"], *s["learners"])) for s in shards)
             if task is None:
                 task = progress.add_task(f"node {node}: replicas moved away", total=len(shards))
             progress.update(task, completed=len(shards) - held)
-            if all(member["id"] != node for member in found["nodes"]):
+            if all(member["id"] != node for member in document["nodes"]):
                 break
             time.sleep(POLL_SECONDS)
     typer.echo(f"node {node} has left the cluster; its process stops by itself")
 
 
-def copies_lost(found: dict[str, Any], node: int) -> str:
+def copies_lost(document: dict[str, Any], node: int) -> str:
     """Return a warning if removing the node would leave shards with too few voters, or "" otherwise."""
-    machines = {one["machine"] for one in found["nodes"] if one["state"] == "active" and not one["observer"]}
-    left, wanted = len(machines - {node}), found["copies_wanted"]
-    if node not in machines or not 0 < left < wanted:
+    machines = {one["machine"] for one in document["nodes"] if one["state"] == "active" and not one["observer"]}
+    left, target = len(machines - {node}), document["copies_wanted"]
+    if node not in machines or not 0 < left < target:
         return ""
-    if left < wanted - 1 and not any(one["id"] == node and one["alive"] for one in found["nodes"]):
+    if left < target - 1 and not any(one["id"] == node and one["alive"] for one in document["nodes"]):
         return (
             f"Without node {node}, each commit would be on fewer disks. The node keeps its votes, and this command"
             " waits, until you add a node or lower replication.factor."
         )
     risks = {1: "A commit would be acknowledged when one disk has it. ", 2: "Commits would need both nodes. "}
-    return f"Without node {node}, each shard has {left} of {wanted} voters. {risks.get(left, '')}Add a node first."
+    return f"Without node {node}, each shard has {left} of {target} voters. {risks.get(left, '')}Add a node first."
 
 
 def _confirm(warning: str) -> None:

@@ -10,25 +10,25 @@ from rich import box
 from rich.table import Column, Table
 from rich.text import Text
 
-from shardforge.cli.standby import shown_moment
+from shardforge.cli.standby import format_time_us
 
 LISTED_MAX = 20
 """The maximum number of shards that `cluster status` lists."""
 SPANS_LISTED = 3
-ALIKE_MAX = 3
+SIMILAR_MAX = 3
 """If more replicas of one node than this have the same kind of problem, they are summarized in one row."""
 
 
-def whole(found: dict[str, Any]) -> list[Table]:
+def whole(document: dict[str, Any]) -> list[Table]:
     """Return the tables of health, nodes and shards. If there are many shards, only unavailable ones are listed."""
-    tables = [summary(found), nodes(found), *problems(found), *jobs(found, failing=True)]
-    if len(found["shards"]) <= LISTED_MAX:
-        return [*tables, shards(found)]
-    if unavailable := [shard for shard in found["shards"] if not shard["available"]]:
+    tables = [summary(document), nodes(document), *problems(document), *jobs(document, failing=True)]
+    if len(document["shards"]) <= LISTED_MAX:
+        return [*tables, shards(document)]
+    if unavailable := [shard for shard in document["shards"] if not shard["available"]]:
         tables.append(shards({"shards": unavailable[:LISTED_MAX]}))
-    rest = Table.grid()
-    rest.add_row(f"There are {len(found['shards'])} shards. `shardforge cluster shards` lists them all.")
-    return [*tables, rest]
+    note = Table.grid()
+    note.add_row(f"There are {len(document['shards'])} shards. `shardforge cluster shards` lists them all.")
+    return [*tables, note]
 
 
 def summary(found: dict[str, Any]) -> Table:
@@ -58,25 +58,25 @@ def summary(found: dict[str, Any]) -> Table:
     return table
 
 
-def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
+def _role(document: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the summary rows for a standby or demoted cluster."""
-    role, standby = found.get("role", "primary"), found.get("standby")
+    role, standby = document.get("role", "primary"), document.get("standby")
     if role == "primary":
         return []
     if standby is None:
         return [("role", f"{role}: read-only until `shardforge standby promote`")]
-    place = standby["place"] or "another cluster"
-    rows = [("role", f"standby of {place}{', which is being promoted' if standby['promoting'] else ''}")]
+    source = standby["place"] or "another cluster"
+    rows = [("role", f"standby of {source}{', which is being promoted' if standby['promoting'] else ''}")]
     if standby["moment_us"] is None:
         rows.append(("has commits up to", "nothing yet"))
     else:
         delay = f" ({standby['delay_seconds']:.0f} s configured delay)" if standby["delay_seconds"] else ""
-        rows.append(("has commits up to", shown_moment(standby["moment_us"])))
+        rows.append(("has commits up to", format_time_us(standby["moment_us"])))
         rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
     if standby.get("state") == "comparing":
         rows.append(("state", "comparing all rows with the backups"))
     if compared := standby.get("last_comparison"):
-        rows.append(("last comparison", f"at {shown_moment(compared['moment_us'])}, because {compared['reason']}"))
+        rows.append(("last comparison", f"at {format_time_us(compared['moment_us'])}, because {compared['reason']}"))
     if standby["failing"]:
         rows.append(("replication error", standby["error"] or "only superusers can see the error"))
     return rows
@@ -112,9 +112,9 @@ def _time(iso: str | None) -> str:
     return "" if iso is None else datetime.fromisoformat(iso).astimezone().isoformat(" ", "seconds")
 
 
-def _version(found: dict[str, Any]) -> str:
-    held = any(node["holds_version"] for node in found["nodes"])
-    return f"{found['cluster_version']}{', held by cluster.hold_version' if held else ''}"
+def _version(document: dict[str, Any]) -> str:
+    held = any(node["holds_version"] for node in document["nodes"])
+    return f"{document['cluster_version']}{', held by cluster.hold_version' if held else ''}"
 
 
 def nodes(found: dict[str, Any]) -> Table:
@@ -128,8 +128,8 @@ def nodes(found: dict[str, Any]) -> Table:
             node["version"] or "-",
             _state(node),
             "observer" if node.get("observer") else "voter",
-            _yes(node["alive"]),
-            _yes(node["serving"]),
+            _yes_no(node["alive"]),
+            _yes_no(node["serving"]),
             str(node["replicas"]),
             str(node["leaders"]),
             f"{node['silent_seconds']:.1f} s",
@@ -155,24 +155,24 @@ def shards(found: dict[str, Any]) -> Table:
             str(shard["applied"]),
             str(lag),
             f"{shard['bytes'] / 1e6:.1f}",
-            _yes(shard["replicated"]),
+            _yes_no(shard["replicated"]),
         )
     return table
 
 
-def problems(found: dict[str, Any]) -> list[Table]:
+def problems(document: dict[str, Any]) -> list[Table]:
     """Return a table of the replicas that have problems, ordered by node, or no table if there are none."""
-    alike: dict[tuple[int, str], list[tuple[int, str]]] = {}
-    for shard in found["shards"]:
+    by_kind: dict[tuple[int, str], list[tuple[int, str]]] = {}
+    for shard in document["shards"]:
         for node, problem in shard.get("problems", {}).items():
             kind = problem.partition(" ")[0]  # the rest of the text has figures and reasons
-            alike.setdefault((int(node), kind), []).append((shard["id"], problem))
+            by_kind.setdefault((int(node), kind), []).append((shard["id"], problem))
     table = Table("shard", "node", "problem", box=box.SIMPLE_HEAD, show_edge=False)
-    for (node, _), replicas in sorted(alike.items()):
+    for (node, _), replicas in sorted(by_kind.items()):
         number, example = replicas[0]
         if len(replicas) > 1 and all(problem == example for _, problem in replicas):
             table.add_row(f"{len(replicas)} shards", str(node), example)
-        elif len(replicas) > ALIKE_MAX:
+        elif len(replicas) > SIMILAR_MAX:
             table.add_row(f"{len(replicas)} shards", str(node), f"such as shard {number}: {example}")
         else:
             for number, problem in replicas:
@@ -180,47 +180,47 @@ def problems(found: dict[str, Any]) -> list[Table]:
     return [table] if table.row_count else []
 
 
-def jobs(found: dict[str, Any], *, failing: bool = False) -> list[Table]:
+def jobs(document: dict[str, Any], *, failing: bool = False) -> list[Table]:
     """Return a table of each node's background jobs, or only of the failing ones if `failing` is set."""
     table = Table("node", "job", "state", "last success", "last error", box=box.SIMPLE_HEAD, show_edge=False)
-    for node in found["nodes"]:
+    for node in document["nodes"]:
         if node.get("jobs") is None and not failing:
             table.add_row(str(node["id"]), "-", "unknown")
         for job in node.get("jobs") or ():
             if job["failing"] or not failing:
                 state = "FAILING" if job["failing"] else "running" if job["running"] else "ended"
-                success = _second(job["succeeded_us"])
-                error = f"{_second(job['failed_us'])}: {job['error'] or 'only superusers can see the error'}"
+                success = _format_time_us(job["succeeded_us"])
+                error = f"{_format_time_us(job['failed_us'])}: {job['error'] or 'only superusers can see the error'}"
                 table.add_row(str(node["id"]), job["name"], state, success, Text(error if job["failures"] else "-"))
     return [table] if table.row_count else []
 
 
-def _second(us: int) -> str:
+def _format_time_us(us: int) -> str:
     return datetime.fromtimestamp(us // 1_000_000, UTC).astimezone().isoformat(" ") if us else "-"
 
 
-def locks(found: dict[str, Any]) -> list[Table]:
+def locks(document: dict[str, Any]) -> list[Table]:
     """Return one table each for table locks and row locks."""
     on_tables = Table("table", "session", "mode", "granted")
-    for lock in found["tables"]:
-        on_tables.add_row(lock["table"], str(lock["pid"] or "-"), lock["mode"], _yes(lock["granted"]))
+    for lock in document["tables"]:
+        on_tables.add_row(lock["table"], str(lock["pid"] or "-"), lock["mode"], _yes_no(lock["granted"]))
     on_rows = Table("row of", Column("key", overflow="fold"), "session", "transaction", "mode", "granted")
-    for lock in found["rows"]:
+    for lock in document["rows"]:
         on_rows.add_row(
             lock["table"] or "-",
             lock["key"],
             str(lock["pid"] or "-"),
             str(lock["transaction"]),
             lock["mode"],
-            _yes(lock["granted"]),
+            _yes_no(lock["granted"]),
         )
     return [on_tables, on_rows]
 
 
-def events(found: dict[str, Any]) -> Table:
+def events(document: dict[str, Any]) -> Table:
     """Return a table with one row per event. Ages are computed from this machine's clock."""
     table, now = Table("seconds ago", "event"), datetime.now(UTC).timestamp()
-    for event in found["events"]:
+    for event in document["events"]:
         table.add_row(f"{max(0.0, now - event['at_us'] / 1e6):.0f}", event["event"])
     return table
 
@@ -231,7 +231,7 @@ def _wide(*headers: str, gap: int = 2) -> Table:
     return Table(*columns, box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, gap - 1, 0, 0))
 
 
-def _yes(value: bool) -> str:
+def _yes_no(value: bool) -> str:
     return "yes" if value else "no"
 
 
@@ -239,22 +239,22 @@ def _list(values: list[int]) -> str:
     return ",".join(map(str, values)) or "-"
 
 
-def replicas(found: Sequence[dict[str, Any]]) -> Table:
+def replicas(document: Sequence[dict[str, Any]]) -> Table:
     """Return a table with one row per verified shard."""
     table = Table("shard", "entry", "pairs", "MB", "digest", "equal", Column("replicas", no_wrap=True))
-    for shard in found:
+    for shard in document:
         digested = [replica for replica in shard["replicas"] if not replica["error"]]
-        usual = next((replica for replica in digested if not replica["differs"]), None)
+        reference = next((replica for replica in digested if not replica["differs"]), None)
         pairs, size, digest = ("-", "-", "-")
-        if usual is not None:
-            pairs, size, digest = (str(usual["pairs"]), f"{usual['bytes'] / 1e6:.1f}", usual["digest"][:12])
+        if reference is not None:
+            pairs, size, digest = (str(reference["pairs"]), f"{reference['bytes'] / 1e6:.1f}", reference["digest"][:12])
         table.add_row(
             str(shard["id"]),
             str(shard["index"]),
             pairs,
             size,
             digest,
-            _yes(shard["equal"]),
+            _yes_no(shard["equal"]),
             ", ".join(_replica(replica) for replica in shard["replicas"]),
         )
     return table

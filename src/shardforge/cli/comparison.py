@@ -12,7 +12,7 @@ from rich.progress import Progress
 
 from shardforge.cli.remote import Remote
 from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.rpc.calls import PATIENT_SECONDS
+from shardforge.rpc.calls import LONG_CALL_SECONDS
 
 ATTEMPTS_MAX: Final = 40
 RETRY_SECONDS: Final = 0.25
@@ -23,27 +23,27 @@ _RETRIED: Final = (ConsensusError.default_sqlstate, "42704")
 def compare_replicas(remote: Remote, *, quiet: bool) -> list[dict[str, Any]]:
     """Compare each shard's replicas, showing a progress bar, and return the results. Raises DatabaseError."""
     console, shards, failures = Console(stderr=True), _shards(remote), 0
-    found: dict[int, dict[str, Any]] = {}
+    results: dict[int, dict[str, Any]] = {}
     with Progress(console=console, disable=quiet or not console.is_terminal) as progress:
         bar = progress.add_task("shards compared")
-        while (shard := next((one for one in shards if one not in found), None)) is not None:
-            progress.update(bar, completed=len(found), total=len(shards))
+        while (shard := next((one for one in shards if one not in results), None)) is not None:
+            progress.update(bar, completed=len(results), total=len(shards))
             try:
-                answer = remote.ask("verify", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
+                response = remote.ask("verify", msgspec.msgpack.encode(shard), LONG_CALL_SECONDS)
             except DatabaseError as error:
                 failures += 1
                 if error.sqlstate not in _RETRIED or failures == ATTEMPTS_MAX:
                     raise
                 time.sleep(RETRY_SECONDS)
             else:
-                found[shard], failures = msgspec.msgpack.decode(answer), 0
-                if found[shard]["complete"]:
+                results[shard], failures = msgspec.msgpack.decode(response), 0
+                if results[shard]["complete"]:
                     continue
             before, shards = shards, _shards(remote)
-            for heir in _heirs(before, shards, {one for one, compared in found.items() if compared["complete"]}):
-                found.pop(heir, None)
+            for heir in _heirs(before, shards, {one for one, compared in results.items() if compared["complete"]}):
+                results.pop(heir, None)
         progress.update(bar, completed=len(shards), total=len(shards))
-    return [found[shard] for shard in shards]
+    return [results[shard] for shard in shards]
 
 
 def _shards(remote: Remote) -> list[int]:

@@ -18,11 +18,11 @@ from psycopg.pq.abc import PGresult
 from shardforge.cli.aligned import Column, aligned, expanded, without_controls
 from shardforge.cli.script import Script
 
-_NUMBERS: Final = frozenset(
+_NUMERIC_OIDS: Final = frozenset(
     psycopg.postgres.types[name].oid for name in "int2 int4 int8 float4 float8 numeric oid xid xid8 cid money".split()
 )
-_CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
-_LINES_A_WRITE: Final = 1000
+_DML_TAGS: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
+_LINES_PER_WRITE: Final = 1000
 
 
 class QueryRunner:
@@ -92,7 +92,7 @@ class QueryRunner:
         tag, has_rows = result.command_status or b"", result.status == ExecStatus.TUPLES_OK
         if has_rows:
             self.print_rows(result)
-        if tag and (not has_rows or tag.startswith(_CHANGES)):
+        if tag and (not has_rows or tag.startswith(_DML_TAGS)):
             self.print([tag.decode()])
 
     def print_rows(self, result: PGresult, title: str = "") -> None:
@@ -103,7 +103,7 @@ class QueryRunner:
             if result.fformat(number):  # like psql, show a binary cursor's values up to the first NUL byte
                 values = [bytes(value).partition(b"\0")[0] for value in values]
             name, *cells = self.decode(b"\0".join(values)).split("\0")
-            columns.append(Column(name, cells, result.ftype(number) in _NUMBERS))
+            columns.append(Column(name, cells, result.ftype(number) in _NUMERIC_OIDS))
         footer = [f"({count} row{'' if count == 1 else 's'})"]
         if self.is_expanded:
             self.print_table(title, expanded(columns) if count and columns else footer)
@@ -127,8 +127,8 @@ class QueryRunner:
 
     def print(self, lines: Iterable[str]) -> None:
         """Write lines to standard output, in the session's encoding."""
-        for some in batched(lines, _LINES_A_WRITE, strict=False):
-            self._write(sys.stdout, "\n".join([*some, ""]))
+        for batch in batched(lines, _LINES_PER_WRITE, strict=False):
+            self._write(sys.stdout, "\n".join([*batch, ""]))
 
     def _write(self, stream: TextIO, text: str) -> None:
         """Write `text`, escaping control characters on a terminal.

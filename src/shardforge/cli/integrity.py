@@ -17,7 +17,7 @@ ANSWER_SECONDS = 25.0
 
 def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
     """Return the number of tables and all findings. Raises DatabaseError."""
-    node, number = msgpack.decode(remote.ask("constraints.begin", b"", ANSWER_SECONDS))
+    node, check_id = msgpack.decode(remote.ask("constraints.begin", b"", ANSWER_SECONDS))
     findings: list[dict[str, Any]] = []
     tables = 0
     console = Console(stderr=True)
@@ -25,11 +25,11 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
         with Progress(console=console, disable=quiet or not console.is_terminal) as bar:
             task, done = bar.add_task("tables checked", total=None), False
             while not done:
-                asked = msgpack.encode((node, number, len(findings)))
-                answer = msgpack.decode(remote.ask("constraints.poll", asked, ANSWER_SECONDS))
-                bar.update(task, total=answer["tables"], completed=answer["checked"])
-                findings += answer["findings"]
-                tables, done = answer["tables"], answer["done"]
+                request = msgpack.encode((node, check_id, len(findings)))
+                response = msgpack.decode(remote.ask("constraints.poll", request, ANSWER_SECONDS))
+                bar.update(task, total=response["tables"], completed=response["checked"])
+                findings += response["findings"]
+                tables, done = response["tables"], response["done"]
     finally:  # the findings of an interrupted check are still valid
         for finding in () if quiet else findings:
             typer.echo(finding_text(finding))

@@ -46,7 +46,7 @@ from shardforge.server.listener import listening_at
 from shardforge.server.siblings import Siblings
 from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.process_folders import further_folders
+from shardforge.storage.process_folders import additional_folders
 from shardforge.storage.side_files import read_side_file_now
 
 PORTS_MAX = 100
@@ -62,7 +62,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 log = logging.getLogger("shardforge.machine")
 
 
-def serve_together(
+def supervise_processes(
     config: Config, source: Callable[[], Config], sockets: Sequence[socket.socket], listening_since: float | None
 ) -> int:
     """Run a machine's processes until a signal arrives or the machine leaves the cluster (`EXIT_LEFT`).
@@ -146,7 +146,7 @@ class Process:
         self.line, self.node = None, NodeId(0)
         return os.waitstatus_to_exitcode(os.waitpid(self._id, 0)[1])
 
-    def put_off(self) -> float:
+    def schedule_restart(self) -> float:
         """Schedule a restart after a backoff, and return the delay in seconds."""
         now = time.monotonic()
         pause = self._restarts.pause(now - self._began)
@@ -185,13 +185,13 @@ class Machine:
         count = config.cluster.processes_used
         config = divided(config, count)
         path = Path(config.cluster.data_directory)
-        folders = further_folders(path)
+        folders = additional_folders(path)
         numbers = sorted({*range(2, count + 1), *folders})
         shared = Siblings.for_each_of(len(numbers) + 1)
         host, _ = split_address(config.cluster.bind_address)
         port = first_port = sockets[0].getsockname()[1]
         self._launch = launch
-        self._reloads = False
+        self._reload_requested = False
         self._own_addresses = addresses_of_first(config, port)
         self._first = Process(1, config, sockets, shared[0])
         self._others: list[Process] = []
@@ -202,7 +202,7 @@ class Machine:
         self._all = [self._first, *self._others]
         self._node = _node_in(path)
         """The node id of the first process, or 0 if it is not yet known."""
-        self._later = [other for other in self._others if not (self._node and other.number in folders)]
+        self._deferred = [other for other in self._others if not (self._node and other.number in folders)]
         """New processes, which start only once the first process is serving, because they join the cluster through it.
 
         Existing processes start at once, because they hold shards that the first process may need.
@@ -213,21 +213,21 @@ class Machine:
 
     def run(self) -> int:
         """Keep the processes running until a signal arrives, and return the exit code."""
-        woken, waking = socket.socketpair()  # signals wake the loop through this pair
-        with woken, waking:
-            woken.setblocking(False)
-            waking.setblocking(False)
-            signal.set_wakeup_fd(waking.fileno())
+        wake_reader, wake_writer = socket.socketpair()  # signals wake the loop through this pair
+        with wake_reader, wake_writer:
+            wake_reader.setblocking(False)
+            wake_writer.setblocking(False)
+            signal.set_wakeup_fd(wake_writer.fileno())
             for number in SIGNALS:
                 signal.signal(number, self._stop)
-            signal.signal(signal.SIGHUP, self._hang_up)
+            signal.signal(signal.SIGHUP, self._on_sighup)
             for process in self._all:
-                process.starts_at = inf if process in self._later else 0.0
+                process.starts_at = inf if process in self._deferred else 0.0
             while not self._stopping:
                 self._start_due()
-                if self._listen(min(process.starts_at for process in self._all), woken):
-                    woken.recv(1024)
-                if self._reloads:
+                if self._poll(min(process.starts_at for process in self._all), wake_reader):
+                    wake_reader.recv(1024)
+                if self._reload_requested:
                     self._reload()
             self._stop_all()
             signal.set_wakeup_fd(-1)
@@ -236,12 +236,12 @@ class Machine:
     def _stop(self, _number: int, _frame: object) -> None:
         self._stopping = True
 
-    def _hang_up(self, _number: int, _frame: object) -> None:
-        self._reloads = True
+    def _on_sighup(self, _number: int, _frame: object) -> None:
+        self._reload_requested = True
 
     def _reload(self) -> None:
         """Make each process reload its configuration, and use the new configuration for later restarts."""
-        self._reloads = False
+        self._reload_requested = False
         with contextlib.suppress(DatabaseError):  # the processes report the error themselves
             read = read_side_file_now(CONFIGURATION, self._launch.read_config)
             for process in self._all:
@@ -258,7 +258,7 @@ class Machine:
             process.lingers_until, process.has_answered = time.monotonic() + STOP_SECONDS, not process.node
             process.tell(LINGER)
         while (until := max(process.lingers_until if process.node else 0 for process in self._all)) > time.monotonic():
-            self._listen(until)
+            self._poll(until)
         for process in self._all:
             if process.node and not process.has_answered:
                 process.kill()
@@ -277,19 +277,19 @@ class Machine:
                 deadline = inf
                 for process in late:
                     process.kill()
-            self._listen(deadline)
+            self._poll(deadline)
 
-    def _listen(self, until: float, *more: socket.socket) -> bool:
+    def _poll(self, until: float, *more: socket.socket) -> bool:
         """Wait for messages from the processes and handle them.
 
         Returns whether one of the `more` sockets is readable.
         """
-        lines = {process.line: process for process in self._all if process.line is not None}
-        pause = None if until == inf else max(until - time.monotonic(), 0)
-        readable = select.select([*more, *lines], [], [], pause)[0]
+        by_socket = {process.line: process for process in self._all if process.line is not None}
+        timeout = None if until == inf else max(until - time.monotonic(), 0)
+        readable = select.select([*more, *by_socket], [], [], timeout)[0]
         for sock in readable:
-            if sock in lines:
-                self._hear(lines[sock])
+            if sock in by_socket:
+                self._handle_event(by_socket[sock])
         return any(sock in more for sock in readable)
 
     def _start_due(self) -> None:
@@ -299,22 +299,22 @@ class Machine:
                 try:
                     process.start(self._launch, seeds, machine, [other for other in self._all if other is not process])
                 except OSError as error:
-                    pause = process.put_off()
+                    pause = process.schedule_restart()
                     log.error(
                         "process %d could not be started, retrying in %.1f s: %s", process.number, pause, error.strerror
                     )
 
-    def _hear(self, process: Process) -> None:
+    def _handle_event(self, process: Process) -> None:
         """Handle one event from a process: it is ready, lingering or drained, or it has exited."""
         assert process.line is not None, "heard on it"
         try:
-            said = process.line.recv(MESSAGE.size)
+            message = process.line.recv(MESSAGE.size)
         except OSError:
-            said = b""
-        if not said:
+            message = b""
+        if not message:
             self._has_ended(process, process.ended())
             return
-        kind, number = MESSAGE.unpack(said)
+        kind, number = MESSAGE.unpack(message)
         if kind == LINGER:
             process.lingers_until, process.has_answered = time.monotonic() + number, True
             return
@@ -322,9 +322,9 @@ class Machine:
         if self._stopping:
             process.tell(DRAIN)  # it was still starting when the others were sent DRAIN
         else:
-            self._introduce(process)
+            self._link_ready_process(process)
 
-    def _introduce(self, process: Process) -> None:
+    def _link_ready_process(self, process: Process) -> None:
         """Link a newly ready process to the first process, which hands it clients.
 
         If the first process itself has become ready, link it to all the others.
@@ -335,7 +335,7 @@ class Machine:
             log.info("process %d serves as node %d", process.number, process.node)
         elif not self._has_served:
             self._node, self._has_served = process.node, True
-            for other in self._later:
+            for other in self._deferred:
                 other.starts_at = 0.0
         for other in self._others if process is self._first else [process]:
             if self._first.node and other.node and not other.surplus:
@@ -354,15 +354,15 @@ class Machine:
         elif code == EXIT_LEFT:
             for sock in process.sockets:
                 sock.close()
-            again = "" if process.surplus else ". It will be recreated at the machine's next start"
-            log.info("process %d has left the cluster%s", process.number, again)
+            suffix = "" if process.surplus else ". It will be recreated at the machine's next start"
+            log.info("process %d has left the cluster%s", process.number, suffix)
         elif code == EXIT_SUPERSEDED:
             for sock in process.sockets:
                 sock.close()
             log.error("process %d is superseded, and stays down until its folder is removed", process.number)
         else:
             why = signal.Signals(-code).name if code < 0 else f"exit code {code}"
-            log.error("process %d ended (%s). Restarting it in %.1f s", process.number, why, process.put_off())
+            log.error("process %d ended (%s). Restarting it in %.1f s", process.number, why, process.schedule_restart())
 
 
 def _node_in(path: Path) -> NodeId:

@@ -111,8 +111,8 @@ def start(
 def _clear(path: Path) -> None:
     from shardforge.storage.process_folders import clear_after_leave  # imported lazily to keep other commands fast
 
-    if kept := clear_after_leave(path):
-        typer.echo(f"The node's old replicas and other files are kept in {kept}.")
+    if saved_path := clear_after_leave(path):
+        typer.echo(f"The node's old replicas and other files are kept in {saved_path}.")
     typer.echo("At its next start, this node will join as a new node.")
 
 
@@ -126,14 +126,14 @@ def _serve(settings: Config, source: Callable[[], Config]) -> bool:
     # (see `membership.arrival`).
     sockets = listening_at(*split_address(settings.cluster.bind_address))
     since = None if settings.cluster.bind_address.endswith(":0") else SystemClock().monotonic_ns() / 1e9
-    from shardforge.storage.process_folders import further_folders
+    from shardforge.storage.process_folders import additional_folders
 
-    had_more = settings.storage.engine != "memory" and further_folders(Path(settings.cluster.data_directory))
+    had_more = settings.storage.engine != "memory" and additional_folders(Path(settings.cluster.data_directory))
     if settings.cluster.processes_used > 1 or had_more:
-        from shardforge.cli.machine import serve_together
+        from shardforge.cli.machine import supervise_processes
         from shardforge.cli.process import EXIT_LEFT
 
-        code = serve_together(settings, source, sockets, since)
+        code = supervise_processes(settings, source, sockets, since)
         if code not in (0, EXIT_LEFT):
             raise typer.Exit(code)
         return code == EXIT_LEFT

@@ -53,17 +53,17 @@ class Steps:
         from shardforge.embedded import EmbeddedClient  # imported lazily, since it loads the whole server
 
         trial, cluster, dsn = Trial(self.source, self.left_out), None, self.reverse_dsn
-        with ExitStack() as open_ones:
+        with ExitStack() as stack:
             if has_cluster:
-                cluster = open_ones.enter_context(closing(Server("the cluster", self.cluster_dsn)))
+                cluster = stack.enter_context(closing(Server("the cluster", self.cluster_dsn)))
                 name = self.name or cluster.connection.info.dbname
                 trial.try_cluster(cluster, name, data_only=data_only)
                 dsn = dsn or cluster.dsn_with_password
                 if not database.exists(cluster, name):
                     dsn = make_conninfo(dsn, dbname=cluster.connection.info.dbname)
-            trial.try_way_back(dsn, needed=reverse)
-            node = open_ones.enter_context(EmbeddedClient(None, "shardforge", "", extensions))
-            scratch = open_ones.enter_context(closing(Server("the trial", node.dsn)))
+            trial.try_rollback(dsn, needed=reverse)
+            node = stack.enter_context(EmbeddedClient(None, "shardforge", "", extensions))
+            scratch = stack.enter_context(closing(Server("the trial", node.dsn)))
             trial.try_definitions(scratch, cluster, pg_dump, skips=self.skip_errors or data_only)
         for line in findings.lines(trial.found):
             typer.echo(line)

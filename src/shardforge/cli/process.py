@@ -92,14 +92,14 @@ def run_process(
             sockets, siblings, hands_on=machine is None and config.cluster.processes_used > 1
         )
         make = partial(Node, environment=environment, seeds=seeds, machine=machine)
-        left = serve(config, make, ready)
+        has_left = serve(config, make, ready)
     except DatabaseError as error:
         explain(error)
         return EXIT_SUPERSEDED if isinstance(error, SupersededError) else EXIT_UNUSABLE
-    if left and machine is not None:
+    if has_left and machine is not None:
         siblings.note_metrics_port(0, 0)
         _retire(folder)
-    return EXIT_LEFT if left else 0
+    return EXIT_LEFT if has_left else 0
 
 
 def _retire(folder: Path) -> None:
@@ -116,7 +116,7 @@ class Child:
         self._server = node.server
         self._listener = node.server.listener
         self._line = line
-        self._links = Links(self._clients, self._is_spared)
+        self._links = Links(self._clients, self._is_reserved)
         self._links.on_report = self._release_clients
         self._intake: Intake | None = None
         self._tasks = Tasks()
@@ -132,7 +132,7 @@ class Child:
         elif kind == DRAIN:
             _ = self._tasks.spawn(self._drain())
         for descriptor in descriptors:
-            self._join(socket.socket(fileno=descriptor))
+            self._add_link(socket.socket(fileno=descriptor))
 
     def leave(self) -> None:
         """Ask the cluster to move this node's replicas away and remove it."""
@@ -143,13 +143,13 @@ class Child:
             return NO_ROOM
         return self._server.client_count() + (FULL_LEADER if self._node.host.turns.gathers_most else 0)
 
-    def _is_spared(self) -> bool:
+    def _is_reserved(self) -> bool:
         """Whether the machine has enough processes to keep clients off this one, on which all others wait for
         snapshots.
         """
         return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
 
-    def _join(self, link: socket.socket) -> None:
+    def _add_link(self, link: socket.socket) -> None:
         listener = self._listener
         link.set_inheritable(False)
         if self._node.machine is not None:
@@ -198,12 +198,12 @@ def _watch(line: socket.socket, listeners: Sequence[Callable[..., object]]) -> N
     """Forward the parent's messages, which arrive only after READY. Exit the process when the parent exits."""
     while True:
         try:
-            said, descriptors, _, _ = socket.recv_fds(line, MESSAGE.size, 1)
+            data, descriptors, _, _ = socket.recv_fds(line, MESSAGE.size, 1)
         except OSError:
-            said, descriptors = b"", []
-        if not said:
+            data, descriptors = b"", []
+        if not data:
             os._exit(EXIT_ORPHANED)  # immediately, so that the machine can be restarted
         try:
-            listeners[0](*MESSAGE.unpack(said), descriptors)
+            listeners[0](*MESSAGE.unpack(data), descriptors)
         except RuntimeError:  # the node has stopped, and its loop is closed
             return

@@ -16,7 +16,7 @@ from typing import Any, Self
 
 import msgspec
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.remote import ASK_SECONDS, Remote
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.storage.private_files import create_folder, open_private
@@ -72,19 +72,19 @@ class NodeProcess:
         """Start the node, and return the seconds that it took to become ready. Raises NetworkError."""
         create_folder(self.log.parent, exist_ok=True)
         words = ["start", "--data-dir", str(self.data), "--bind", f"{self.bind_host}:{self.port}", *self.arguments]
-        begun, said = time.monotonic(), b""
+        started_at, stdout_data = time.monotonic(), b""
         self.process = self._launch(words)
         output = self.process.stdout
         assert output is not None, "a pipe"
-        while b"is ready" not in said:
-            piece = os.read(output.fileno(), 4096) if select.select([output], [], [], READY_SECONDS_MAX)[0] else b""
-            if not piece:
+        while b"is ready" not in stdout_data:
+            chunk = os.read(output.fileno(), 4096) if select.select([output], [], [], READY_SECONDS_MAX)[0] else b""
+            if not chunk:
                 self.kill()
                 raise NetworkError(f"a node did not start: {self.log.read_text()[-4000:]}", "08006")
-            said += piece
-        self.greeting = said.decode()
+            stdout_data += chunk
+        self.greeting = stdout_data.decode()
         self.port = self.port or int(self.greeting.split(" -p ")[1].split()[0])
-        return time.monotonic() - begun
+        return time.monotonic() - started_at
 
     def _launch(self, words: list[str]) -> subprocess.Popen[bytes]:
         line, env = [*self.prefix, self.python, "-m", self.module, *words], os.environ | self.settings
@@ -161,7 +161,7 @@ class ProcessCluster[Node: NodeProcess]:
         failure: DatabaseError = NetworkError("no node is running", "08006")
         for node in self.running:
             try:
-                return ask_status(node.address)
+                return fetch_status(node.address)
             except DatabaseError as error:
                 failure = error
         raise failure
@@ -171,9 +171,9 @@ class ProcessCluster[Node: NodeProcess]:
         deadline = time.monotonic() + self.patience_seconds
         while not wanted(status := self.status()):
             if time.monotonic() > deadline:
-                late = ConsensusError("the cluster did not reach the expected state in time")
-                late.add_note(str(status))
-                raise late
+                timeout_error = ConsensusError("the cluster did not reach the expected state in time")
+                timeout_error.add_note(str(status))
+                raise timeout_error
             time.sleep(POLL_SECONDS)
         return status
 
@@ -183,8 +183,8 @@ class ProcessCluster[Node: NodeProcess]:
         def is_settled(status: Status) -> object:
             nodes = len(status["nodes"])
             everywhere = all(len(shard["voters"] + shard["learners"]) == nodes for shard in status["shards"])
-            whole = everywhere if nodes < status["copies_wanted"] else not status["under_replicated_shards"]
-            return whole and not status["unavailable_shards"] and status["serving_node"]
+            is_replicated = everywhere if nodes < status["copies_wanted"] else not status["under_replicated_shards"]
+            return is_replicated and not status["unavailable_shards"] and status["serving_node"]
 
         return self.until(is_settled)
 

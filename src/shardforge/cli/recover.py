@@ -51,17 +51,17 @@ def recover(
         from shardforge.node import recovery  # imported lazily to keep other commands fast
 
         with recovery.survey(directory, others or [], settings) as surveyed:
-            found = dataclasses.replace(surveyed, point=None) if keep_partial else surveyed
-            _show(found)
-            losses = _losses(found, accept_data_loss=accept_data_loss, keep_partial=keep_partial)
+            survey = dataclasses.replace(surveyed, point=None) if keep_partial else surveyed
+            _show(survey)
+            losses = _losses(survey, accept_data_loss=accept_data_loss, keep_partial=keep_partial)
             losses.check(f"Nothing was changed. {recovery.HINT}")
             for loss in losses.accepted:
                 typer.echo(f"Accepted: {loss.what}")
             if not (yes or typer.confirm("Create a new cluster from this data?")):
                 typer.echo("Nothing was changed.")
                 raise typer.Exit(1)
-            node, lost = found.directory.node.node_id, [*found.lost, *sorted(found.present)]
-            recovery.recover(found, settings, time.time_ns() // 1000)
+            node, lost = survey.directory.node.node_id, [*survey.lost, *sorted(survey.present)]
+            recovery.recover(survey, settings, time.time_ns() // 1000)
     except DatabaseError as error:
         fail(error)
     gone = [one for one in lost if one != node]
@@ -72,11 +72,11 @@ def recover(
         typer.echo(f"  shardforge cluster decommission --node {one}")
 
 
-def _losses(found: Survey, *, accept_data_loss: bool, keep_partial: bool) -> Losses:
+def _losses(survey: Survey, *, accept_data_loss: bool, keep_partial: bool) -> Losses:
     losses = Losses(kind for kind, accepted in ((REPLICAS, accept_data_loss), (PARTIAL, keep_partial)) if accepted)
-    for what in found.losses:
+    for what in survey.losses:
         losses.add(REPLICAS, f"{what}, so some transactions may be incomplete", "--accept-data-loss")
-    if found.may_be_partial:
+    if survey.may_be_partial:
         what = (
             "the shards do not end at one timestamp, so some transactions may be incomplete, and sequences may repeat"
         )
@@ -84,27 +84,27 @@ def _losses(found: Survey, *, accept_data_loss: bool, keep_partial: bool) -> Los
     return losses
 
 
-def _show(found: Survey) -> None:
-    identity = found.directory.identity
-    typer.echo(f'Cluster "{identity.name}", from the data of node {found.directory.node.node_id}')
-    if found.lost:
-        typer.echo(f"Not supplied: the data of node {', '.join(map(str, found.lost))}")
+def _show(survey: Survey) -> None:
+    identity = survey.directory.identity
+    typer.echo(f'Cluster "{identity.name}", from the data of node {survey.directory.node.node_id}')
+    if survey.lost:
+        typer.echo(f"Not supplied: the data of node {', '.join(map(str, survey.lost))}")
     typer.echo("")
     typer.echo(FORMAT.format("SHARD", "FROM", "VOTERS", "LAST ENTRY", "LAST COMMIT (UTC)", "COMPLETE"))
-    for one in found.survivors:
-        typer.echo(FORMAT.format(*_row(one, found.timeline.time_of(one.extent.newest))))
-    for shard in found.missing:
-        lost = "the commits since its split" if found.is_split_again(shard.id) else "all rows"
+    for one in survey.survivors:
+        typer.echo(FORMAT.format(*_row(one, survey.timeline.time_of(one.extent.newest))))
+    for shard in survey.missing:
+        lost = "the commits since its split" if survey.is_split_again(shard.id) else "all rows"
         typer.echo(FORMAT.format(shard.id, "none", "", "", "", f"NO: {lost} are lost"))
-    for damaged in found.damaged:
+    for damaged in survey.damaged:
         typer.echo(f"Corrupt: shard {damaged.shard} in {damaged.directory.path}: {damaged.problem}")
     typer.echo("")
-    if not all(one.complete for one in found.survivors):
+    if not all(one.complete for one in survey.survivors):
         typer.echo(
             'Where COMPLETE says "unknown", the lost nodes may have stored commits that this data does not have.'
         )
-    if found.point is not None:
-        cut_at = _utc(found.timeline.time_of(found.point.timestamp))
+    if survey.point is not None:
+        cut_at = _utc(survey.timeline.time_of(survey.point.timestamp))
         typer.echo(
             f"All shards are rolled back to {cut_at} UTC. They have every commit up to then. Later ones are removed."
         )

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 SAMPLES: Final = 3
 TIMEOUT_SECONDS: Final = 5.0
-_SAY_SECONDS: Final = 2.0
+_REPORT_SECONDS: Final = 2.0
 
 Logs = Annotated[
     list[Path] | None,
@@ -38,16 +38,16 @@ class _Progress:
     """Prints a line when a step begins, and then every few seconds."""
 
     def __init__(self) -> None:
-        self._step, self._said_at = "", 0.0
+        self._step, self._reported_at = "", 0.0
 
     def __call__(self, step: str, total: int, done: int) -> None:
         if step != self._step:
             typer.echo(f"{step}.", err=True)
-        elif time.monotonic() - self._said_at > _SAY_SECONDS:
+        elif time.monotonic() - self._reported_at > _REPORT_SECONDS:
             typer.echo(f"{step}: {100 * done // max(total, done, 1)} %.", err=True)
         else:
             return
-        self._step, self._said_at = step, time.monotonic()
+        self._step, self._reported_at = step, time.monotonic()
 
 
 def run(source: Server, cluster: Server, logs: Sequence[Path], samples: int, timeout: float, *, as_json: bool) -> None:

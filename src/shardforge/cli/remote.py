@@ -89,13 +89,13 @@ class Remote:
         """
         if self.node.tls_ca or not self.tls:
             try:
-                return asyncio.run(self._ask_as_node(method, body, seconds))
+                return asyncio.run(self._request_as_node(method, body, seconds))
             except NetworkError as error:
                 if error.sqlstate != "42501" or not (self.target().password or self.certificate):
                     raise
-        return self._ask_as_user(method, body, seconds)
+        return self._request_as_user(method, body, seconds)
 
-    async def _ask_as_node(self, method: str, body: bytes, seconds: float) -> bytes:
+    async def _request_as_node(self, method: str, body: bytes, seconds: float) -> bytes:
         from shardforge.cluster.key import ClusterKey  # imported lazily to keep other commands fast
         from shardforge.server.peer.network import PeerNetwork
         from shardforge.server.tls import peer_contexts
@@ -105,7 +105,7 @@ class Remote:
         try:
             *others, last = (self.host or DEFAULT_HOST).split(",")
             for host in others:
-                if await _answers(network.ask(host, "who", b"", seconds)):
+                if await _is_reachable(network.ask(host, "who", b"", seconds)):
                     return await network.ask(host, method, body, seconds)
             return await network.ask(last, method, body, seconds)
         except NetworkError as error:
@@ -115,7 +115,7 @@ class Remote:
         finally:
             await network.close()
 
-    def _ask_as_user(self, method: str, body: bytes, seconds: float) -> bytes:
+    def _request_as_user(self, method: str, body: bytes, seconds: float) -> bytes:
         import json
 
         from shardforge.client import Client  # loads gRPC
@@ -126,7 +126,7 @@ class Remote:
             return client.operate(method, body, timeout=seconds)
 
 
-async def _answers(call: Any) -> bool:
+async def _is_reachable(call: Any) -> bool:
     try:
         await call
     except NetworkError as error:

@@ -105,19 +105,19 @@ class _Salvage:
         connection.execute("SET shardforge.columnar = off")
         console, relations = Console(stderr=True), connection.execute(_RELATIONS).fetchall()
         for schema, name, kind in track(relations, escape(database), console=console, disable=not console.is_terminal):
-            with self._past_corruption(database, f'{"sequence" if kind == "S" else "table"} "{schema}.{name}"'):
+            with self._tolerating_corruption(database, f'{"sequence" if kind == "S" else "table"} "{schema}.{name}"'):
                 if kind == "S":
                     query = SQL("SELECT last_value, is_called::text FROM {}").format(Identifier(schema, name))
                     self._sequences += [(database, schema, name, *row) for row in connection.execute(query)]
                 else:
                     self._table(connection, database, schema, name, is_view=kind == "m")
-        with self._past_corruption(database, "the list of large objects"):
+        with self._tolerating_corruption(database, "the list of large objects"):
             for (oid,) in connection.execute(_LARGE_OBJECTS).fetchall():
-                with self._past_corruption(database, f"large object {oid}"):
+                with self._tolerating_corruption(database, f"large object {oid}"):
                     self._large_object(connection, database, oid)
 
     @contextmanager
-    def _past_corruption(self, database: str, what: str) -> Iterator[None]:
+    def _tolerating_corruption(self, database: str, what: str) -> Iterator[None]:
         try:
             yield
         except psycopg.errors.DataCorrupted as error:

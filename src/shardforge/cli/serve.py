@@ -20,8 +20,8 @@ from shardforge import limits
 from shardforge.adapters.alarm import Alarm
 from shardforge.adapters.clock import SystemClock
 from shardforge.adapters.collector import collection_times, frozen_garbage_job, keep_collections_short
-from shardforge.adapters.files import allow_many_files
-from shardforge.adapters.logs import speak_early
+from shardforge.adapters.files import raise_open_file_limit
+from shardforge.adapters.logs import start_early_logging
 from shardforge.adapters.long_turns import LongTurns
 from shardforge.adapters.recursion import allow_deep_statements
 from shardforge.config import Config, join_address
@@ -71,11 +71,11 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
 
     `ready` is called once, when the node has started. Raises DatabaseError.
     """
-    speak_early()
+    start_early_logging()
     if limits.CHOICE:
         log.warning("this node is slow, and suitable only for tests: %s", limits.report())
     allow_deep_statements()
-    files = allow_many_files()
+    files = raise_open_file_limit()
     if config.sql.max_connections > files // 2:
         log.warning(
             "sql.max_connections = %d is high for a limit of %d open files (ulimit -n)",
@@ -133,11 +133,11 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
         for _ in load_in_steps():
             await yield_now()
         await asyncio.wait({stopped, dismissed}, return_when=asyncio.FIRST_COMPLETED)
-    left = not stopped.done()
+    has_left = not stopped.done()
     dismissed.cancel()
     tasks.cancel()
     await node.stop()
-    if not left or dismissed.result() is not None:
+    if not has_left or dismissed.result() is not None:
         return False
     if node.machine is None:
         typer.echo(f"Node {node.id} has left the cluster. Its data directory is no longer needed.")

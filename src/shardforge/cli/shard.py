@@ -7,10 +7,10 @@ from typing import Annotated
 import msgspec
 import typer
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.cluster.names import resolve
-from shardforge.rpc.calls import PATIENT_SECONDS
+from shardforge.rpc.calls import LONG_CALL_SECONDS
 
 app = typer.Typer(
     help="Split, merge and move shards (the ranges into which data is divided) manually.",
@@ -56,9 +56,9 @@ def move(
     target: Annotated[str, typer.Option("--to", help="The id or name of the node that receives the replica.")],
 ) -> None:
     """Move one replica of a shard to another node, online."""
-    status = ask_status(remote)
+    status = fetch_status(remote)
     body = msgspec.msgpack.encode((shard, resolve(status, source), resolve(status, target)))
-    remote.ask("shard.move", body, PATIENT_SECONDS)
+    remote.ask("shard.move", body, LONG_CALL_SECONDS)
     typer.echo(f"shard {shard} was moved from node {source} to node {target}")
 
 
@@ -81,7 +81,7 @@ def scatter(
 @with_remote
 def merge(remote: Remote, shard: ShardOption) -> None:
     """Merge the next shard in key order into this shard, online."""
-    answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
+    answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), LONG_CALL_SECONDS)
     typer.echo(f"shard {msgspec.msgpack.decode(answer)} was merged into shard {shard}")
 
 
@@ -89,5 +89,5 @@ def merge(remote: Remote, shard: ShardOption) -> None:
 @with_remote
 def accept_loss(remote: Remote, shard: ShardOption) -> None:
     """Accept a quarantined shard's data loss, so that it serves requests again."""
-    remote.ask("shard.accept_loss", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
+    remote.ask("shard.accept_loss", msgspec.msgpack.encode(shard), LONG_CALL_SECONDS)
     typer.echo(f"shard {shard} is serving again; check it with: shardforge cluster verify --constraints")

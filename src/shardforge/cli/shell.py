@@ -41,7 +41,7 @@ class Shell:
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._connection = connection
-        self._exchange = QueryRunner(connection, Script(sys.stdin.buffer))
+        self._runner = QueryRunner(connection, Script(sys.stdin.buffer))
         self._is_timing = False
         self._restriction = ""
 
@@ -49,52 +49,52 @@ class Shell:
         """Run SQL or a backslash command, and return whether it succeeded. Raises psycopg.Error if the session ends."""
         if not command.startswith(b"\\"):
             began = time.perf_counter()
-            succeeded = self._exchange.run(command)
-            self._exchange.print([f"Time: {(time.perf_counter() - began) * 1000:.3f} ms"] if self._is_timing else [])
+            succeeded = self._runner.run(command)
+            self._runner.print([f"Time: {(time.perf_counter() - began) * 1000:.3f} ms"] if self._is_timing else [])
             return succeeded
-        name, *arguments = self._exchange.decode(command).rstrip().rstrip(";").split(maxsplit=1)
+        name, *arguments = self._runner.decode(command).rstrip().rstrip(";").split(maxsplit=1)
         try:
             return self._backslash(name, "".join(arguments))
         except psycopg.Error as error:
             if self._connection.closed:
                 raise
-            return self._exchange.fail(f"ERROR:  {error}")
+            return self._runner.fail(f"ERROR:  {error}")
 
     def _backslash(self, name: str, argument: str) -> bool:
-        exchange = self._exchange
+        runner = self._runner
         if self._restriction:  # pg_dump sets this, in case a name in the dump is parsed as a command
             if (name, argument) != ("\\unrestrict", self._restriction):
-                return exchange.fail("backslash commands are restricted; only \\unrestrict with its key is allowed")
+                return runner.fail("backslash commands are restricted; only \\unrestrict with its key is allowed")
             self._restriction = ""
         elif any(word.startswith("\\") for word in argument.split()):  # psql would start another command, or SQL
-            return exchange.fail(f"{name}: a backslash command needs a line of its own")
+            return runner.fail(f"{name}: a backslash command needs a line of its own")
         elif name == "\\restrict" and argument:
             self._restriction = argument
         elif name in ("\\timing", "\\x") and argument not in ("", "on", "off"):
-            return exchange.fail(f'unrecognized value "{argument}" for "{name}": on or off expected')
+            return runner.fail(f'unrecognized value "{argument}" for "{name}": on or off expected')
         elif name == "\\timing":
             self._is_timing = argument == "on" if argument else not self._is_timing
-            exchange.print([f"Timing is {'on' if self._is_timing else 'off'}."])
+            runner.print([f"Timing is {'on' if self._is_timing else 'off'}."])
         elif name == "\\x":
-            exchange.is_expanded = argument == "on" if argument else not exchange.is_expanded
-            exchange.print([f"Expanded display is {'on' if exchange.is_expanded else 'off'}."])
+            runner.is_expanded = argument == "on" if argument else not runner.is_expanded
+            runner.print([f"Expanded display is {'on' if runner.is_expanded else 'off'}."])
         elif name == "\\password":
             return self._change_password(argument or self._connection.info.user)
         elif name == "\\?":
-            exchange.print([HELP])
+            runner.print([HELP])
         elif name in ("\\q", "\\quit"):
-            exchange.script.has_quit = True
+            runner.script.has_quit = True
         elif name.removesuffix("+") in DESCRIBING:
             return self._describe(f"{name} {argument}")
         else:
-            return exchange.fail(f"invalid command {name}; \\? lists the commands")
+            return runner.fail(f"invalid command {name}; \\? lists the commands")
         return True
 
     def _change_password(self, role: str) -> bool:
         """Change a role's password. Only the SCRAM verifier is sent to the server."""
         password = getpass(f'Enter new password for user "{role}": ')
         if password != getpass("Enter it again: "):
-            return self._exchange.fail("Passwords didn't match.")
+            return self._runner.fail("Passwords didn't match.")
         secret = self._connection.pgconn.encrypt_password(password.encode(), role.encode(), b"scram-sha-256")
         self._connection.execute(SQL("ALTER ROLE {} PASSWORD {}").format(Identifier(role), secret.decode()))
         return True
@@ -105,13 +105,13 @@ class Shell:
         with self._connection.cursor() as cursor:
             for title, rows, names, footer in PGSpecial().execute(cursor, command):
                 if rows is None:
-                    return self._exchange.fail(footer)
+                    return self._runner.fail(footer)
                 if rows is cursor and cursor.pgresult is not None:
-                    self._exchange.print_rows(cursor.pgresult, title or "")
+                    self._runner.print_rows(cursor.pgresult, title or "")
                     continue
                 cells = [["" if value is None else str(value).strip() for value in row] for row in rows]
                 columns = [Column(name, [row[number] for row in cells]) for number, name in enumerate(names)]
-                self._exchange.print_table(title or "", [*aligned(columns), *(footer or "").splitlines()])
+                self._runner.print_table(title or "", [*aligned(columns), *(footer or "").splitlines()])
         return True
 
     def run_all(self, commands: Sequence[str], files: Sequence[Path], *, is_atomic: bool) -> bool:
@@ -120,18 +120,18 @@ class Shell:
             self._connection.execute("BEGIN")
         if not all(map(self.run, self._commands(commands, files))):
             return False
-        self._exchange.script = Script(())
+        self._runner.script = Script(())
         if is_atomic:
-            return self._exchange.run(b"COMMIT", is_quiet=True)
+            return self._runner.run(b"COMMIT", is_quiet=True)
         is_idle = self._connection.info.transaction_status == TransactionStatus.IDLE
-        return is_idle or self._exchange.fail("shardforge: a transaction was not committed, and is rolled back")
+        return is_idle or self._runner.fail("shardforge: a transaction was not committed, and is rolled back")
 
     def _commands(self, commands: Sequence[str], files: Sequence[Path]) -> Iterator[bytes]:
         yield from map(os.fsencode, commands)
         for file in files:
             with nullcontext(sys.stdin.buffer) if file == Path("-") else file.open("rb") as lines:
-                self._exchange.script = Script(lines, "" if file == Path("-") else str(file))
-                yield from self._exchange.script.commands(self._connection.info)
+                self._runner.script = Script(lines, "" if file == Path("-") else str(file))
+                yield from self._runner.script.commands(self._connection.info)
 
     def interact(self) -> None:
         """Prompt until the user quits. Ctrl-C discards the current input."""
@@ -150,7 +150,7 @@ class Shell:
         def lines() -> Iterator[bytes]:
             while True:
                 sys.stdout.buffer.flush()
-                pending, status = self._exchange.script.pending, info.transaction_status.name
+                pending, status = self._runner.script.pending, info.transaction_status.name
                 mark = ("-" if pending else "=") + {"INTRANS": "*", "INERROR": "!"}.get(status, "")
                 try:
                     text = session.prompt(">> " if status == "ACTIVE" else f"{info.dbname}{mark}> ")
@@ -161,16 +161,16 @@ class Shell:
                 try:
                     data = f"{text}\n".encode(info.encoding)
                 except UnicodeEncodeError as error:
-                    self._exchange.fail(f"{error.object[error.start]!a} has no equivalent in the client_encoding")
+                    self._runner.fail(f"{error.object[error.start]!a} has no equivalent in the client_encoding")
                     raise KeyboardInterrupt from None  # discards the statement, or cancels its COPY
                 yield from data.splitlines(keepends=True)
 
-        while not self._exchange.script.has_quit:
-            self._exchange.script = Script(lines())
+        while not self._runner.script.has_quit:
+            self._runner.script = Script(lines())
             with suppress(KeyboardInterrupt):
-                for command in self._exchange.script.commands(info):
+                for command in self._runner.script.commands(info):
                     self.run(command)
-                    if self._exchange.script.has_quit:  # unlike a script, the prompt drops an unfinished statement
+                    if self._runner.script.has_quit:  # unlike a script, the prompt drops an unfinished statement
                         break
 
 

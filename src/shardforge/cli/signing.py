@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from shardforge.errors import QueryError
 
-_CLOCKS_DIFFER = timedelta(hours=1)
+_CLOCK_SKEW = timedelta(hours=1)
 _COMMON_NAME_MAX = 64
 
 
@@ -22,7 +22,7 @@ def new_authority(name: str, days: int) -> tuple[bytes, bytes]:
     """Return the certificate and private key of a new CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(f"{name} {secrets.token_hex(4)}")  # unique, so that one file can hold an old and a new CA
-    return _finished(_begun(subject, subject, key, days, authority=True), key, key)
+    return _sign_and_encode(_certificate_builder(subject, subject, key, days, authority=True), key, key)
 
 
 def signed(authority: bytes, authority_key: bytes, name: str, hosts: Sequence[str], days: int) -> tuple[bytes, bytes]:
@@ -38,11 +38,11 @@ def signed(authority: bytes, authority_key: bytes, name: str, hosts: Sequence[st
         )
     key = ec.generate_private_key(ec.SECP256R1())
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if hosts else [])]
-    builder = _begun(_name(name), issuer.subject, key, days, authority=False)
+    builder = _certificate_builder(_name(name), issuer.subject, key, days, authority=False)
     builder = builder.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(_host, dict.fromkeys(hosts))), critical=False)
-    return _finished(builder, key, signer)
+    return _sign_and_encode(builder, key, signer)
 
 
 def _name(text: str) -> x509.Name:
@@ -56,7 +56,7 @@ def _host(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _begun(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int, *, authority: bool
 ) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
@@ -65,7 +65,7 @@ def _begun(
     usage |= {"digital_signature": True, "key_cert_sign": authority, "crl_sign": authority}
     return (
         x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
-        .not_valid_before(now - _CLOCKS_DIFFER)
+        .not_valid_before(now - _CLOCK_SKEW)
         .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(authority, 0 if authority else None), critical=True)
         .add_extension(x509.KeyUsage(**usage), critical=True)
@@ -73,7 +73,7 @@ def _begun(
     )
 
 
-def _finished(
+def _sign_and_encode(
     builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey, signer: ec.EllipticCurvePrivateKey
 ) -> tuple[bytes, bytes]:
     builder = builder.add_extension(

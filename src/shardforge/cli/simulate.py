@@ -79,7 +79,7 @@ def simulate(
     given |= {"observers": observers, "processes": processes if processes > 1 else None}
     flags = [f"--{name}={value}" for name, value in given.items() if value]
     flags += ["--upgrade"] * upgrade + ["--cuts"] * cuts + ["--sick"] * sick + ["--rocksdb"] * rocksdb
-    works = _workloads(workload or "all", upgrade)
+    workload_names = _workloads(workload or "all", upgrade)
     options: dict[str, Any] = {"rocksdb": True} if rocksdb else {}
     if minutes or not mixed:
         options["minutes"] = minutes or 1.0
@@ -96,16 +96,16 @@ def simulate(
             _show_traffic(seed, nodes or 3, traffic)
         options |= {"upgrading": upgrade, "cutting": cuts, "sickening": sick}
         failed = False
-        for number, work in product(range(seed, seed + (runs or 1)), works):
-            if not _passes(number, work, options | {"workload": work}):
+        for number, work in product(range(seed, seed + (runs or 1)), workload_names):
+            if not _run_seed(number, work, options | {"workload": work}):
                 failed, again = True, " ".join(flag for flag in flags if not flag.startswith("--workload"))
                 typer.echo("FAILED: " + limits.command(f"shardforge sim --seed {number} --workload {work} {again}"))
         raise typer.Exit(int(failed))
-    if upgrade or cuts or sick or traffic or (workload and len(works) > 1):
+    if upgrade or cuts or sick or traffic or (workload and len(workload_names) > 1):
         fail(QueryError("--mixed: accepts only one --workload, and no --upgrade, --cuts, --sick or --traffic", "22023"))
     if limits.CHOICE and not runs and not duration:
         options = asdict(chosen_options(seed)) | options | ({"workload": workload} if workload else {})
-        raise typer.Exit(int(not _passes(seed, str(Options(**options)), options)))
+        raise typer.Exit(int(not _run_seed(seed, str(Options(**options)), options)))
     seeds = islice(count(seed), runs or (None if duration else 1))
     raise typer.Exit(int(bool(search(seeds, seconds_in(duration) if duration else inf, jobs, typer.echo, flags))))
 
@@ -131,15 +131,15 @@ def _check_shape(nodes: int, observers: int, processes: int, upgrade: bool, cuts
         fail(QueryError(f"--sick: requires {SICK_NODES_MIN} voting nodes, and neither --cuts nor --upgrade", "22023"))
 
 
-def _passes(seed: int, title: str, options: dict[str, Any]) -> bool:
+def _run_seed(seed: int, title: str, options: dict[str, Any]) -> bool:
     from shardforge.sim import run
 
     began = time.process_time()
     report = run.simulate(seed, **options)
-    told = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
+    outcomes = " ".join(f"{name} {times}" for name, times in sorted(report.answers.items()))
     typer.echo(
         f"seed {seed} {title}: {report.seconds:.0f} s in {time.process_time() - began:.1f} s, "
-        f"{report.faults} faults, {report.deliveries} frames, answers: {told}, trace {report.trace:08x}"
+        f"{report.faults} faults, {report.deliveries} frames, answers: {outcomes}, trace {report.trace:08x}"
     )
     for violation in dict.fromkeys(report.violations):
         typer.echo(f"  {violation}")

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 import msgspec
 import typer
 
-from shardforge.cli.backup import moment_in, seconds_in
+from shardforge.cli.backup import parse_time, seconds_in
 from shardforge.cli.output import Accept
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
@@ -24,7 +24,7 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 
-LONGEST_SECONDS: Final = 86400.0
+REQUEST_SECONDS: Final = 86400.0
 """The timeout of a request, which may have to take or apply a full backup."""
 PATIENCE_SECONDS: Final = 30.0
 """How long a request is retried after transient errors, such as while the cluster replaces a lost node."""
@@ -33,8 +33,8 @@ LONG_SECONDS: Final = 3.0
 
 This is also the delay before a promotion prints what it is waiting for.
 """
-_AGAIN_SECONDS: Final = 0.5
-_PASSING: Final = ("08006", "57P03", "57P01", "40001", "40003")
+_RETRY_SECONDS: Final = 0.5
+_TRANSIENT_SQLSTATES: Final = ("08006", "57P03", "57P01", "40001", "40003")
 _COMMITS: Final = "commits"
 _REPLICATION: Final = "replication"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -50,14 +50,14 @@ def _ask(remote: Remote, method: str, body: bytes = b"") -> bytes:
             if failing_since is not None:
                 remote.ask("status")  # waiting for an unresponsive node must not count as progress
             began = time.monotonic()
-            return remote.ask(method, body, LONGEST_SECONDS)
+            return remote.ask(method, body, REQUEST_SECONDS)
         except DatabaseError as error:
             now = time.monotonic()
             if failing_since is None or (began is not None and now - began > LONG_SECONDS):
                 failing_since = now
-            if error.sqlstate not in _PASSING or now - failing_since > PATIENCE_SECONDS:
+            if error.sqlstate not in _TRANSIENT_SQLSTATES or now - failing_since > PATIENCE_SECONDS:
                 raise
-        time.sleep(_AGAIN_SECONDS)
+        time.sleep(_RETRY_SECONDS)
 
 
 def _notice(text: str) -> None:
@@ -65,17 +65,17 @@ def _notice(text: str) -> None:
 
 
 @contextmanager
-def _telling_of_a_wait(remote: Remote, *, now: bool) -> Iterator[None]:
+def _reporting_slow_promotion(remote: Remote, *, now: bool) -> Iterator[None]:
     """If a promotion is slow, print what it is waiting for."""
-    is_over = threading.Event()
+    finished = threading.Event()
 
     def tell() -> None:
-        while not is_over.wait(LONG_SECONDS):
+        while not finished.wait(LONG_SECONDS):
             try:
                 standby = json.loads(remote.ask("status")).get("standby")
             except DatabaseError:  # the promotion hits the same error, and reports it
                 continue
-            if standby and standby["promoting"] and not is_over.is_set():
+            if standby and standby["promoting"] and not finished.is_set():
                 _notice(_awaited(standby, now=now))
                 return
 
@@ -83,7 +83,7 @@ def _telling_of_a_wait(remote: Remote, *, now: bool) -> Iterator[None]:
     try:
         yield
     finally:
-        is_over.set()
+        finished.set()
 
 
 def _awaited(standby: dict[str, Any], *, now: bool) -> str:
@@ -91,20 +91,20 @@ def _awaited(standby: dict[str, Any], *, now: bool) -> str:
     failure = f" It reported an error: {standby['error']}." if standby["error"] else ""
     if standby["moment_us"] is None:
         return f"the standby has no commits yet, and is waiting to apply its first backup.{failure}"
-    having = f"the standby has the commits up to {shown_moment(standby['moment_us'])}"
+    progress = f"the standby has the commits up to {format_time_us(standby['moment_us'])}"
     if now:
-        return f"{having}, and is reading the latest sequence values from the backup destination.{failure}"
+        return f"{progress}, and is reading the latest sequence values from the backup destination.{failure}"
     remedy = "To skip them, run `shardforge standby promote --now`."
-    return f"{having}, and is waiting to apply the remaining backups.{failure} {remedy}"
+    return f"{progress}, and is waiting to apply the remaining backups.{failure} {remedy}"
 
 
-def _add_lacking(losses: Losses, remote: Remote) -> None:
+def _add_replication_losses(losses: Losses, remote: Remote) -> None:
     """Record the replication slots and subscriptions that a promotion loses. Raises DatabaseError."""
     for name in msgspec.msgpack.decode(_ask(remote, "standby.lacking"), type=list[str]):
         losses.add(_REPLICATION, f"the former primary had the {name}, which this cluster lacks: create it again")
 
 
-def shown_moment(time_us: int) -> str:
+def format_time_us(time_us: int) -> str:
     """Format a time in ISO 8601, precisely enough for `--to`."""
     return (_EPOCH + timedelta(microseconds=time_us)).isoformat(timespec="microseconds")
 
@@ -165,7 +165,7 @@ def promote(
 
     This command also undoes `demote`.
     """
-    to_us = (moment_in(to) - _EPOCH) // timedelta(microseconds=1) if to else 0
+    to_us = (parse_time(to) - _EPOCH) // timedelta(microseconds=1) if to else 0
     if to and to_us <= 0:
         raise typer.BadParameter(f'"{to}" is before all backups')
     if to and now:
@@ -173,24 +173,24 @@ def promote(
     losses = Losses([*(accept or ()), *([_COMMITS] if now or to else ())])
     with suppress(DatabaseError):  # an error here must not block a failover; the check is repeated below
         if json.loads(remote.ask("status")).get("standby"):
-            _add_lacking(losses, remote)
+            _add_replication_losses(losses, remote)
     losses.check("The standby is not promoted.")
-    with _telling_of_a_wait(remote, now=now):
-        answer = _ask(remote, "standby.promote", msgspec.msgpack.encode((to_us, now, force)))
-    moment_us, error = msgspec.msgpack.decode(answer)
-    having = f", and has the commits up to {shown_moment(moment_us)}" if moment_us else ""
-    typer.echo(f"the cluster accepts writes{having}")
+    with _reporting_slow_promotion(remote, now=now):
+        response = _ask(remote, "standby.promote", msgspec.msgpack.encode((to_us, now, force)))
+    applied_us, error = msgspec.msgpack.decode(response)
+    progress = f", and has the commits up to {format_time_us(applied_us)}" if applied_us else ""
+    typer.echo(f"the cluster accepts writes{progress}")
     if error:
         losses.add(_COMMITS, f"the backup destination may have later commits, which were not applied: {error}", "--now")
     try:
-        _add_lacking(losses, remote)  # the last backups may have added more
+        _add_replication_losses(losses, remote)  # the last backups may have added more
     except DatabaseError as failure:
         losses.add(_REPLICATION, f"replication slots and subscriptions could not be listed: {failure.message}")
     for loss in losses.accepted:
         _notice(loss.what)
     if take_over:
-        place = msgspec.msgpack.decode(_ask(remote, "standby.take_over"))
-        typer.echo(f"it backs up to {place}, where the old primary can no longer write")
+        destination = msgspec.msgpack.decode(_ask(remote, "standby.take_over"))
+        typer.echo(f"it backs up to {destination}, where the old primary can no longer write")
     losses.check("The cluster was promoted anyway, and accepts writes.")
 
 
@@ -203,8 +203,8 @@ def demote(
     ] = False,
 ) -> None:
     """Stop all writes and take a final backup, so that a standby can take over without losing data."""
-    moment_us = msgspec.msgpack.decode(_ask(remote, "standby.demote", msgspec.msgpack.encode(not no_backup)))
+    backup_us = msgspec.msgpack.decode(_ask(remote, "standby.demote", msgspec.msgpack.encode(not no_backup)))
     if no_backup:
         typer.echo("the cluster is read-only, and its backups may lack its last commits")
     else:
-        typer.echo(f"the cluster is read-only, and its last backup has all commits up to {shown_moment(moment_us)}")
+        typer.echo(f"the cluster is read-only, and its last backup has all commits up to {format_time_us(backup_us)}")

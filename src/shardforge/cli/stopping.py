@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 import typer
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, remote_of
 from shardforge.config import load, split_address
@@ -31,9 +31,9 @@ SILENCE_SECONDS: Final = 60.0
 It cannot be queried, and only a restart lets it vote again.
 """
 KNOCK_SECONDS: Final = 5.0
-_KNOCK: Final = struct.pack("!II", 8, 80877104)
+_PROBE_MESSAGE: Final = struct.pack("!II", 8, 80877104)
 """The liveness probe, a PostgreSQL GSSENCRequest. Every node declines it with one byte, without TLS or a login."""
-_REFUSALS: Final = ("28000", "28P01", "42501", "F0000")
+_PERMANENT_SQLSTATES: Final = ("28000", "28P01", "42501", "F0000")
 """Errors that a retry cannot fix."""
 
 
@@ -66,30 +66,30 @@ def prepare_stop(
     """
     if check and leave:
         raise typer.BadParameter("cannot be combined with --leave", param_hint="--check")
-    heard = time.monotonic()
-    deadline = heard + (wait if wait is not None else 0.0 if check else math.inf)
+    responded_at = time.monotonic()
+    deadline = responded_at + (wait if wait is not None else 0.0 if check else math.inf)
     try:
         remote = remote_of(config=config or Path(os.devnull))
         address = load(config, os.environ, {}).cluster.bind_address
-        told = ""
-        while (sign := _knock(address)) is not _ProbeResult.ABSENT:
-            if sign is _ProbeResult.ALIVE:
-                heard = time.monotonic()
+        reported = ""
+        while (probe_result := _probe(address)) is not _ProbeResult.ABSENT:
+            if probe_result is _ProbeResult.ALIVE:
+                responded_at = time.monotonic()
                 reason = _obstacle(remote, leave=leave, check=check)
-            elif time.monotonic() < heard + SILENCE_SECONDS:
+            elif time.monotonic() < responded_at + SILENCE_SECONDS:
                 reason = "the node does not answer"
             else:
                 typer.echo(f"the node has not answered for {SILENCE_SECONDS:.0f} seconds", err=True)
                 break
             if not reason:
                 break
-            if reason != told:
+            if reason != reported:
                 typer.echo(f"waiting: {reason}", err=True)
             if time.monotonic() >= deadline:
                 raise typer.Exit(EXIT_NEEDED)
-            told = reason
+            reported = reason
             time.sleep(PAUSE_SECONDS * random.uniform(0.5, 1.5))  # jitter: two nodes in lockstep would block each other
-        if sign is _ProbeResult.ABSENT:  # a wrong address must not be mistaken for permission to stop
+        if probe_result is _ProbeResult.ABSENT:  # a wrong address must not be mistaken for permission to stop
             typer.echo(f"no node is listening on {address}, so there is nothing to wait for", err=True)
     except DatabaseError as error:
         fail(error)
@@ -108,16 +108,16 @@ def _obstacle(remote: Remote, *, leave: bool, check: bool) -> str:
         if not leave:
             answer = remote.ask("stop.check" if check else "stop.may", b"", ANSWER_SECONDS)
             return msgspec.msgpack.decode(answer, type=str)
-        if any(one["id"] == presence.node and one["state"] == ACTIVE for one in ask_status(remote)["nodes"]):
+        if any(one["id"] == presence.node and one["state"] == ACTIVE for one in fetch_status(remote)["nodes"]):
             remote.ask("leave", msgspec.msgpack.encode(presence.node))
     except DatabaseError as error:
-        if error.sqlstate in _REFUSALS:
+        if error.sqlstate in _PERMANENT_SQLSTATES:
             raise
         return error.message
     return f"node {presence.node} is handing over its replicas"  # the node exits by itself once it has left
 
 
-def _knock(address: str) -> _ProbeResult:
+def _probe(address: str) -> _ProbeResult:
     """Probe whether the node's event loop is running.
 
     The probe uses no TLS, so that a certificate or host name error cannot make a live node look hung.
@@ -127,7 +127,7 @@ def _knock(address: str) -> _ProbeResult:
         host = "::1" if ":" in host else "127.0.0.1"
     try:
         with socket.create_connection((host, port), KNOCK_SECONDS) as connection:
-            connection.sendall(_KNOCK)
+            connection.sendall(_PROBE_MESSAGE)
             connection.recv(1)
     except ConnectionRefusedError:
         return _ProbeResult.ABSENT

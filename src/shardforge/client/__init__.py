@@ -208,18 +208,18 @@ class AsyncClient:
 
     def __init__(self, target: Target) -> None:
         self._pool, self._channels = Pool(target), Channels(target)
-        self._turns = asyncio.Semaphore(CALLS_MAX)
+        self._call_slots = asyncio.Semaphore(CALLS_MAX)
 
     async def _in_turn[T](self, flow: Flow[T], deadline: float | None) -> T:
         try:
             async with asyncio.timeout(seconds_until(deadline)):
-                await self._turns.acquire()
+                await self._call_slots.acquire()
         except TimeoutError:
             raise not_connected(_BUSY) from None
         try:
             return await run_async(flow)
         finally:
-            self._turns.release()
+            self._call_slots.release()
 
     async def execute(
         self,
@@ -300,9 +300,9 @@ class AsyncClient:
         from shardforge.backup.state import moment_of
         from shardforge.client.backups import RemoteCluster, archive_at
 
-        archive, wanted = await archive_at(destination, key_file), Selection(database, table, name)
-        moment, within_us = await moment_of(archive, to)
-        return await restore(RemoteCluster(self.call), archive, moment, within_us, wanted, accept=accept)
+        archive, selection = await archive_at(destination, key_file), Selection(database, table, name)
+        timestamp, within_us = await moment_of(archive, to)
+        return await restore(RemoteCluster(self.call), archive, timestamp, within_us, selection, accept=accept)
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Call a method of proto/database.proto, and return its response. Raises DatabaseError."""

@@ -16,14 +16,14 @@ from shardforge.config.private_secrets import split_user
 from shardforge.errors import QueryError, unsupported
 
 DEFAULT_USER: Final = "shardforge"
-OWN_SECRETS: Final[dict[str, str]] = {}
+TEST_CLUSTER_SECRETS: Final[dict[str, str]] = {}
 """The secrets of the test clusters that run in this process, keyed by node address."""
 _URL: Final = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 """SQLAlchemy's URLs name a driver after the plus sign."""
 _KEYWORD: Final = re.compile(r"\s*\w+\s*=")
 _GRPC_NAME: Final = re.compile(r"dns://[0-9.:]*/[\w.-]+:[0-9]{1,5}")
 """gRPC's name syntax, which can specify a DNS server. libpq can use only the system resolver."""
-_FORMS: Final = 'Write "host:5432", "postgresql://user@host:5432/database" or "host=... port=... dbname=...".'
+_FORMAT_HINT: Final = 'Write "host:5432", "postgresql://user@host:5432/database" or "host=... port=... dbname=...".'
 _APPLIED: Final = frozenset("host hostaddr port user password dbname sslmode sslrootcert sslcert sslkey".split())
 _IGNORED: Final = frozenset(
     "application_name fallback_application_name client_encoding connect_timeout keepalives keepalives_count"
@@ -40,10 +40,10 @@ def is_connection_string(text: str) -> bool:
 def target_of(address: str, user: str, password: str | None, database: str, tls: bool | str | Path) -> Target:
     """Build the target for `connect`. The other arguments override a connection string. Raises 22023, 0A000."""
     if not is_connection_string(address):
-        addresses = address if _GRPC_NAME.fullmatch(address) else _checked(address)
+        addresses = address if _GRPC_NAME.fullmatch(address) else _validated_addresses(address)
         return Target(addresses, *_login(user or DEFAULT_USER, password, addresses), database, tls)
     options = _options(address)
-    tls, addresses = tls or _tls(options), _checked(_addresses(options))
+    tls, addresses = tls or _tls(options), _validated_addresses(_addresses(options))
     password = options.get("password") if password is None else password
     return Target(
         addresses,
@@ -60,18 +60,18 @@ def _login(user: str, password: str | None, addresses: str) -> tuple[str, str | 
     The password is the given one, or else the secret in the user name, or else the secret of the test cluster that all
     the addresses belong to.
     """
-    role, in_name = split_user(user)
+    role, embedded_secret = split_user(user)
     if password is not None:
         return role, password
-    own = {OWN_SECRETS.get(address) for address in addresses.split(",")}
-    return role, in_name or (own.pop() if len(own) == 1 else None)
+    cluster_secrets = {TEST_CLUSTER_SECRETS.get(address) for address in addresses.split(",")}
+    return role, embedded_secret or (cluster_secrets.pop() if len(cluster_secrets) == 1 else None)
 
 
 def _invalid(message: str) -> QueryError:
-    return QueryError(message, "22023", hint=_FORMS)
+    return QueryError(message, "22023", hint=_FORMAT_HINT)
 
 
-def _checked(addresses: str) -> str:
+def _validated_addresses(addresses: str) -> str:
     try:
         if found := values.addresses(addresses):
             return found

@@ -24,9 +24,9 @@ Call = Callable[[str, object, float | None], Awaitable[Any]]
 """Calls an API method, given its name, request and timeout."""
 
 CALL_SECONDS = 60.0
-SLOW_BYTES_A_SECOND = 16_000
+MIN_BYTES_PER_SECOND = 16_000
 """A call's timeout is CALL_SECONDS plus the time to send its bytes at this rate."""
-SENT_BYTES = (16 << 20) - (64 << 10)
+REQUEST_BYTES_MAX = (16 << 20) - (64 << 10)
 """The maximum bytes of catalog or row data per request, just below the request size limit."""
 
 
@@ -38,11 +38,11 @@ class RemoteCluster:
 
     async def hold(self, name: str) -> Held:
         """Create a named protected timestamp, which retains old row versions from now on."""
-        answer = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
-        last, full = Timestamp(answer.last), Timestamp(answer.last_full)
-        timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in answer.timeline)
-        newer = (answer.cluster_id, Timestamp(answer.newest), answer.keep_seconds)
-        return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes, timeline, *newer)
+        response = await self._call("HoldHistory", pb.HoldHistoryRequest(name=name), CALL_SECONDS)
+        last, full = Timestamp(response.last), Timestamp(response.last_full)
+        timeline = tuple(Segment(Timestamp(one.timestamp), one.time_us) for one in response.timeline)
+        extra_fields = (response.cluster_id, Timestamp(response.newest), response.keep_seconds)
+        return Held(Timestamp(response.timestamp), last, full, response.size_bytes, timeline, *extra_fields)
 
     async def keep(
         self,
@@ -68,18 +68,18 @@ class RemoteCluster:
         """Fetch the page of requested row versions that starts at `cursor`."""
         request = pb.ReadHistoryRequest(after=wanted.after, since=wanted.since, until=wanted.until, cursor=cursor)
         request.takes_compressed = True
-        answer = await self._call("ReadHistory", request, CALL_SECONDS)
-        parts, length = [answer.versions], len(answer.versions)
-        while length < answer.page_bytes:
+        response = await self._call("ReadHistory", request, CALL_SECONDS)
+        parts, length = [response.versions], len(response.versions)
+        while length < response.page_bytes:
             request.offset = length
-            known = answer.page_bytes, answer.page_crc
-            answer = await self._call("ReadHistory", request, CALL_SECONDS)
-            if (answer.page_bytes, answer.page_crc) != known:
+            expected = response.page_bytes, response.page_crc
+            response = await self._call("ReadHistory", request, CALL_SECONDS)
+            if (response.page_bytes, response.page_crc) != expected:
                 raise again("the request reached another node, which returned a different page")
-            parts.append(answer.versions)
-            length += len(answer.versions)
-        keys = answer.first_key, answer.last_key
-        return Page(b"".join(parts), answer.count, *keys, answer.cursor, answer.passed, answer.compressed)
+            parts.append(response.versions)
+            length += len(response.versions)
+        keys = response.first_key, response.last_key
+        return Page(b"".join(parts), response.count, *keys, response.cursor, response.passed, response.compressed)
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
         """Send the backup's catalog, to start or resume the named restore."""
@@ -93,9 +93,9 @@ class RemoteCluster:
             cluster_rows=msgpack.encode([row for row in rows if row[0] in CLUSTER_KEYS]),
         )
         catalog = msgpack.encode([row for row in rows if row[0] not in CLUSTER_KEYS])
-        answer = await self._send("BeginRestore", request, "catalog", catalog)
-        spans, notices = [(span.start, span.end) for span in answer.spans], list(answer.notices)
-        return Landing(spans, answer.position, notices, dict(answer.losses))
+        response = await self._send("BeginRestore", request, "catalog", catalog)
+        spans, notices = [(span.start, span.end) for span in response.spans], list(response.notices)
+        return Landing(spans, response.position, notices, dict(response.losses))
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Send encoded rows of a restore, and return the row count in the response.
@@ -107,14 +107,14 @@ class RemoteCluster:
 
     async def _send(self, call: str, request: Callable[..., object], field: str, data: bytes) -> Any:
         """Send `data` in as many requests as needed, one part in the `field` of each. Returns the last response."""
-        number, start = secrets.token_bytes(8), 0
+        transfer_id, start = secrets.token_bytes(8), 0
         while True:
-            part = data[start : start + SENT_BYTES]
-            left = len(data) - start - len(part)
-            message = request(**{field: part}, list=number, offset=start, bytes_left=left)
-            answer = await self._call(call, message, CALL_SECONDS + len(part) / SLOW_BYTES_A_SECOND)
-            if not left:
-                return answer
+            part = data[start : start + REQUEST_BYTES_MAX]
+            remaining = len(data) - start - len(part)
+            message = request(**{field: part}, list=transfer_id, offset=start, bytes_left=remaining)
+            response = await self._call(call, message, CALL_SECONDS + len(part) / MIN_BYTES_PER_SECOND)
+            if not remaining:
+                return response
             start += len(part)
 
     async def finish_restore(self, name: str) -> None:

@@ -153,12 +153,12 @@ class _Route:
             self.channel = grpc.secure_channel(address, tls, (*OPTIONS, *options))
         self._target = target
         self._stub = DatabaseServiceStub(self.channel)
-        self._without_login: Metadata = ()
+        self._initial_metadata: Metadata = ()
         if target.sends_secret:
-            self._without_login = _basic(f"{target.user}:{target.password}")
+            self._initial_metadata = _basic_auth(f"{target.user}:{target.password}")
         elif not target.password:  # as in libpq, an empty password means no password
-            self._without_login = _basic(target.user)
-        self._metadata = self._without_login
+            self._initial_metadata = _basic_auth(target.user)
+        self._metadata = self._initial_metadata
 
     def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
         """Make a call, logging in as needed. A call whose token is rejected had no effect, so it is retried."""
@@ -172,7 +172,7 @@ class _Route:
                 failure = failure_of(error, is_login=not metadata)
                 if CHALLENGE not in dict(error.trailing_metadata() or ()):
                     raise failure from None
-            self._metadata = self._without_login
+            self._metadata = self._initial_metadata
             renewals += 1
             if renewals > RENEWALS_MAX:
                 raise failure
@@ -183,31 +183,31 @@ class _Route:
         if isinstance(request, pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest):
             login.database = request.database or target.user  # it selects the login rule
         try:
-            answer = yield from _answer(self._stub.LogIn, login, deadline)
+            response = yield from _answer(self._stub.LogIn, login, deadline)
         except grpc.RpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED or DETAILS in dict(error.trailing_metadata() or ()):
                 raise
             return _for_release_0_6(target, method)  # COMPAT 0.6
-        if not answer.token:
-            login.client_final, login.nonce = (yield partial(exchange.final, answer.server_first)), answer.nonce
-            answer = yield from _answer(self._stub.LogIn, login, deadline)
+        if not response.token:
+            login.client_final, login.nonce = (yield partial(exchange.final, response.server_first)), response.nonce
+            response = yield from _answer(self._stub.LogIn, login, deadline)
         if login.client_final or not login.accepts_trust:
-            exchange.verify(answer.server_final)
-        metadata = self._metadata = (("authorization", f"Bearer {answer.token}"),)
+            exchange.verify(response.server_final)
+        metadata = self._metadata = (("authorization", f"Bearer {response.token}"),)
         return metadata
 
 
 def _for_release_0_6(target: Target, method: str) -> Metadata:
     """Return the credentials for a 0.6.0 node, which has no LogIn method. Raises NetworkError 28000."""
     if target.tls is not False:
-        return _basic(f"{target.user}:{target.password}")
+        return _basic_auth(f"{target.user}:{target.password}")
     if method in ("GetClusterStatus", "GetMetrics"):  # these need no authentication in 0.6.0
-        return _basic(target.user)
+        return _basic_auth(target.user)
     hint = "Use TLS, a node that has been upgraded to 0.7.0, or the client or command of the node's release."
     raise NetworkError("the server accepts only cleartext passwords", "28000", hint=hint)
 
 
-def _basic(credentials: str) -> Metadata:
+def _basic_auth(credentials: str) -> Metadata:
     return (("authorization", "Basic " + base64.b64encode(credentials.encode()).decode()),)
 
 
@@ -248,7 +248,7 @@ def unanswered(reason: str) -> NetworkError:
 def failure_of(error: grpc.RpcError, *, is_login: bool) -> DatabaseError:
     """Convert a failed RPC to an exception. If the login failed, the call itself was never sent."""
     code, details = error.code(), error.details() or ""
-    if (ours := dict(error.trailing_metadata() or ()).get(DETAILS)) and (found := error_of(ours)):
+    if (error_details := dict(error.trailing_metadata() or ()).get(DETAILS)) and (found := error_of(error_details)):
         return found
     # An overloaded grpcio cancels calls on its own. A cancellation by the node has details, and is handled above.
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED):

@@ -48,16 +48,16 @@ def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
 
 def run[T](flow: Flow[T]) -> T:
     """Run a flow synchronously, and return its result."""
-    answer: Any = None
+    value: Any = None
     try:
         while True:
-            wait = flow.send(answer)
+            wait = flow.send(value)
             if isinstance(wait, tuple):
-                answer = is_ready(*wait)
+                value = is_ready(*wait)
             elif isinstance(wait, float):
                 time.sleep(wait)
             else:
-                answer = wait.result() if isinstance(wait, Future) else wait()
+                value = wait.result() if isinstance(wait, Future) else wait()
     except StopIteration as end:
         result: T = end.value
         return result
@@ -67,16 +67,16 @@ def run[T](flow: Flow[T]) -> T:
 
 async def run_async[T](flow: Flow[T]) -> T:
     """Run a flow under asyncio, and return its result. Cancellation closes the flow."""
-    answer: Any = None
+    value: Any = None
     try:
         while True:
-            wait = flow.send(answer)
+            wait = flow.send(value)
             if isinstance(wait, tuple):
-                answer = await _ready(*wait)
+                value = await _ready(*wait)
             elif isinstance(wait, float):
                 await sleep(wait)
             else:
-                answer = await (asyncio.wrap_future(wait) if isinstance(wait, Future) else asyncio.to_thread(wait))
+                value = await (asyncio.wrap_future(wait) if isinstance(wait, Future) else asyncio.to_thread(wait))
     except StopIteration as end:
         result: T = end.value
         return result

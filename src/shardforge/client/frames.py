@@ -40,12 +40,12 @@ class Query:
         """Return the result as a pyarrow table. Raises DatabaseError."""
         import pyarrow as pa
 
-        found = pa.ipc.open_stream(self._run()).read_all()
-        for place, field in enumerate(found.schema):
+        table = pa.ipc.open_stream(self._run()).read_all()
+        for index, field in enumerate(table.schema):
             if pa.types.is_string(field.type) and (field.metadata or {}).get(b"postgresql") == b"numeric":
-                numbers = _decimals(found.column(place))
-                found = found.set_column(place, field.with_type(numbers.type), numbers)
-        return found
+                numbers = _decimals(table.column(index))
+                table = table.set_column(index, field.with_type(numbers.type), numbers)
+        return table
 
     def df(self) -> pd.DataFrame:
         """Return the result as a pandas DataFrame. Integer and boolean columns with NULLs keep their types."""
@@ -59,11 +59,11 @@ class Query:
             pa.uint32(): pd.UInt32Dtype(),
             pa.bool_(): pd.BooleanDtype(),
         }
-        found = self.arrow()
-        frame = found.to_pandas()
-        for place, column in enumerate(found.columns):
+        table = self.arrow()
+        frame = table.to_pandas()
+        for index, column in enumerate(table.columns):
             if column.null_count and column.type in nullable:
-                frame.isetitem(place, column.to_pandas(types_mapper=nullable.get))
+                frame.isetitem(index, column.to_pandas(types_mapper=nullable.get))
         return frame
 
     def pl(self) -> pl.DataFrame:
@@ -71,12 +71,12 @@ class Query:
         import polars as pl
         import pyarrow as pa
 
-        found = self.arrow()
-        for place, field in enumerate(found.schema):
+        table = self.arrow()
+        for index, field in enumerate(table.schema):
             if isinstance(field.type, pa.BaseExtensionType):
-                texts = [None if value is None else str(value) for value in found.column(place).to_pylist()]
-                found = found.set_column(place, field.name, pa.array(texts, pa.string()))
-        frame = pl.from_arrow(found)
+                texts = [None if value is None else str(value) for value in table.column(index).to_pylist()]
+                table = table.set_column(index, field.name, pa.array(texts, pa.string()))
+        frame = pl.from_arrow(table)
         assert isinstance(frame, pl.DataFrame), "a table has columns"
         return frame
 
@@ -88,8 +88,8 @@ def load(call: Call, table: str, frame: Any) -> int:
     data = frame if isinstance(frame, pa.Table) else pa.RecordBatchReader.from_stream(frame).read_all()
     # Pandas index columns.
     data = data.select([name for name in data.schema.names if not name.startswith("__index_level_")])
-    place, names = sql.Identifier(*table.split(".")), sql.SQL(", ").join(map(sql.Identifier, data.schema.names))
-    command = f"{OWN}COPY {place.as_string()} ({names.as_string()}) FROM STDIN (FORMAT arrow)"
+    target, names = sql.Identifier(*table.split(".")), sql.SQL(", ").join(map(sql.Identifier, data.schema.names))
+    command = f"{OWN}COPY {target.as_string()} ({names.as_string()}) FROM STDIN (FORMAT arrow)"
     return int(call(partial(_copy_in, command, data)))
 
 
@@ -150,8 +150,8 @@ def _decimals(texts: pa.ChunkedArray) -> pa.ChunkedArray:
     import pyarrow.compute as pc
 
     point = pc.find_substring(texts, ".")
-    behind = pc.if_else(pc.less(point, 0), 0, pc.subtract(pc.subtract(pc.binary_length(texts), point), 1))
-    scale = pc.max(behind).as_py() or 0
+    fraction_digits = pc.if_else(pc.less(point, 0), 0, pc.subtract(pc.subtract(pc.binary_length(texts), point), 1))
+    scale = pc.max(fraction_digits).as_py() or 0
     if scale > NUMERIC_DIGITS_MAX:
         return texts
     # pyarrow's cast would silently overflow on a longer number. NaN and infinity also fail to match.

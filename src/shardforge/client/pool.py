@@ -109,13 +109,13 @@ class PooledConnection:
                 if not field("C"):
                     raise psycopg.OperationalError(field("M"))
                 self.is_unsent = bool(field(kept.UNSENT_FIELD))
-                family = getattr(errors, field(kept.FAMILY_FIELD), QueryError)
-                more = {name: field(letter) for name, letter in _FIELDS.items()}
-                raise family(field("M"), field("C"), position=int(field("P") or 0), **more)
+                error_class = getattr(errors, field(kept.FAMILY_FIELD), QueryError)
+                fields = {name: field(letter) for name, letter in _FIELDS.items()}
+                raise error_class(field("M"), field("C"), position=int(field("P") or 0), **fields)
 
     def try_command(self, command: bytes) -> Flow[bool]:
         """Run a housekeeping command with a short timeout, and return whether it succeeded."""
-        self.deadline = _sooner(self.deadline, SILENCE_SECONDS)
+        self.deadline = _earlier_deadline(self.deadline, SILENCE_SECONDS)
         with suppress(psycopg.OperationalError, DatabaseError):
             self.connection.send_query(command)
             yield from self.answers()
@@ -178,30 +178,30 @@ class Pool:
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
         logins_left = LOGINS_MAX
         while True:
-            link = yield from self._get(options, deadline)
-            link.deadline, link.is_unsent, is_reusable = deadline, False, False
-            link.notices.clear()
+            pooled = yield from self._acquire(options, deadline)
+            pooled.deadline, pooled.is_unsent, is_reusable = deadline, False, False
+            pooled.notices.clear()
             try:
                 with self._lock:
                     if self._is_closed:
                         raise closed()
-                    self._busy.add(link)
+                    self._busy.add(pooled)
                 try:
-                    result = yield from work(link)
+                    result = yield from work(pooled)
                 except DatabaseError:
-                    if link.is_unsent and logins_left:
-                        logins_left -= link.idle_since == 0
+                    if pooled.is_unsent and logins_left:
+                        logins_left -= pooled.idle_since == 0
                         continue
-                    is_reusable = yield from link.clean_up()
+                    is_reusable = yield from pooled.clean_up()
                     raise
-                is_reusable = yield from link.clean_up()
+                is_reusable = yield from pooled.clean_up()
                 return result
             except psycopg.OperationalError as error:
                 raise unanswered(" ".join(str(error).split())) from None
             finally:
-                self._give_back(link, is_reusable)
+                self._release(pooled, is_reusable)
 
-    def _get(self, options: str, deadline: float | None) -> Flow[PooledConnection]:
+    def _acquire(self, options: str, deadline: float | None) -> Flow[PooledConnection]:
         """Return an idle or new connection. At a connection limit, retry while this client has other calls running."""
         refusals = 0
         while True:
@@ -212,7 +212,7 @@ class Pool:
                 if error.sqlstate != "53300":
                     raise
                 refusals += 1
-                yield from back_off(refusals + 5, _sooner(deadline, PAUSE_SECONDS_MAX) - perf_counter())
+                yield from back_off(refusals + 5, _earlier_deadline(deadline, PAUSE_SECONDS_MAX) - perf_counter())
                 if seconds_until(deadline) == 0 or not (self._busy or self._last_used > began):
                     raise
 
@@ -221,29 +221,29 @@ class Pool:
         with self._lock:
             if self._is_closed:
                 raise closed()
-            link = next((one for one in reversed(self._idle) if one.options == options), None)
-            if link is None:
+            pooled = next((one for one in reversed(self._idle) if one.options == options), None)
+            if pooled is None:
                 return None
-            self._idle.remove(link)
-        link.deadline, is_alive = deadline, False
+            self._idle.remove(pooled)
+        pooled.deadline, is_alive = deadline, False
         try:
-            if not is_ready(link.connection.socket, False, 0):  # input on an idle session means that it has ended
-                is_alive = perf_counter() - link.idle_since < IDLE_SECONDS or (yield from link.try_command(b""))
+            if not is_ready(pooled.connection.socket, False, 0):  # input on an idle session means that it has ended
+                is_alive = perf_counter() - pooled.idle_since < IDLE_SECONDS or (yield from pooled.try_command(b""))
         finally:
             if not is_alive:
-                link.connection.finish()
-        return link if is_alive else None
+                pooled.connection.finish()
+        return pooled if is_alive else None
 
-    def _give_back(self, link: PooledConnection, is_reusable: bool) -> None:
-        link.idle_since = self._last_used = perf_counter()
+    def _release(self, pooled: PooledConnection, is_reusable: bool) -> None:
+        pooled.idle_since = self._last_used = perf_counter()
         with self._lock:
-            self._busy.discard(link)
+            self._busy.discard(pooled)
             if not is_reusable or self._is_closed:
-                if link.connection.transaction_status == pq.TransactionStatus.ACTIVE:
-                    link.hang_up()
-                link.connection.finish()
+                if pooled.connection.transaction_status == pq.TransactionStatus.ACTIVE:
+                    pooled.hang_up()
+                pooled.connection.finish()
                 return
-            self._idle.append(link)
+            self._idle.append(pooled)
             if len(self._idle) > CALLS_MAX:
                 self._idle.pop(0).connection.finish()
 
@@ -254,7 +254,7 @@ class Pool:
         while True:
             address, seconds = attempts.pop(0)
             try:
-                return (yield from _log_in(self._target, address, options, _sooner(deadline, seconds)))
+                return (yield from _log_in(self._target, address, options, _earlier_deadline(deadline, seconds)))
             except TimeoutError:
                 failure: DatabaseError = not_connected(f"{address} does not answer")
                 if seconds < LOGIN_SECONDS:
@@ -273,8 +273,8 @@ class Pool:
             self._is_closed = True
             while self._idle:
                 self._idle.pop().connection.finish()
-            for link in self._busy:
-                link.hang_up()
+            for pooled in self._busy:
+                pooled.hang_up()
 
 
 _POOLS: Final[weakref.WeakSet[Pool]] = weakref.WeakSet()
@@ -297,7 +297,7 @@ def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow
                 raise TimeoutError
             state = pq.PollingStatus(connection.connect_poll())
         if state == pq.PollingStatus.FAILED:
-            raise _refusal(connection)
+            raise _login_error(connection)
         # A server that lacks this parameter may also have ignored the call's settings.
         if connection.parameter_status(kept.REUSABLE.encode()) is None:
             hint = "Connect to a node of 0.7.0 or later, directly or through a TCP proxy, but not through a pooler."
@@ -315,7 +315,7 @@ def _conninfo(target: Target, address: str, options: str) -> bytes:
     if "/" in address or address.startswith("@"):  # libpq would treat it as a Unix socket path
         raise not_connected(f'the system resolver cannot look up "{address}"')
     host, port = split_address(address)
-    keep = "on" if target.accepts_trust or not target.password else kept.PROVE
+    reuse_mode = "on" if target.accepts_trust or not target.password else kept.PROVE
     missing = os.path.join(os.devnull, "none")  # noqa: PTH118
     given = {
         one.keyword.decode(): (one.compiled or b"").decode()
@@ -325,7 +325,7 @@ def _conninfo(target: Target, address: str, options: str) -> bytes:
     given |= {name: "3.0" for name in given if name in ("min_protocol_version", "max_protocol_version")}
     given |= {"host": host, "port": str(port), "dbname": target.database or target.user}
     given |= {"user": target.user, "password": target.password or "", "passfile": missing, "sslmode": "disable"}
-    given |= {"options": f"-c {kept.OPTION}={keep} -c DateStyle=ISO{options} -c client_encoding=UTF8"}
+    given |= {"options": f"-c {kept.OPTION}={reuse_mode} -c DateStyle=ISO{options} -c client_encoding=UTF8"}
     given |= {"keepalives_idle": "20", "keepalives_interval": "5", "keepalives_count": "2", "sslcertmode": "disable"}
     given |= {"gssencmode": "disable", "sslcrl": missing, "keepalives": "1", "tcp_user_timeout": "60000"}
     if target.tls is not False:
@@ -335,11 +335,11 @@ def _conninfo(target: Target, address: str, options: str) -> bytes:
         given |= {"sslcertmode": "allow", "sslcert": str(target.certificate[0]), "sslkey": str(target.certificate[1])}
     # By default, libpq sends the cleartext password to any server that requests it.
     methods = "!md5" if target.sends_secret else "!password,!md5"
-    given["require_auth"] = "scram-sha-256" if keep == kept.PROVE else methods
+    given["require_auth"] = "scram-sha-256" if reuse_mode == kept.PROVE else methods
     return encoded(make_conninfo(**given))
 
 
-def _refusal(connection: PGconn) -> DatabaseError:
+def _login_error(connection: PGconn) -> DatabaseError:
     text = " ".join(connection.error_message.decode(errors="replace").split())
     if found := re.search(rf"{kept.LOGIN_MARK}((?:[0-9a-f]{{2}})+)", text):
         return decode_error(bytes.fromhex(found[1]))
@@ -360,7 +360,7 @@ def encoded(text: str) -> bytes:
     raise QueryError('invalid byte sequence for encoding "UTF8"', "22021")
 
 
-def _sooner(deadline: float | None, seconds: float) -> float:
+def _earlier_deadline(deadline: float | None, seconds: float) -> float:
     return min(perf_counter() + seconds, deadline or float("inf"))
 
 

@@ -44,11 +44,11 @@ class Exchange:
                 hint="Check the address, or set the role's password again.",
             )
         keys = keys_of(self._password, b64decode(match[2]), iterations)
-        answer = b"c=" + b64encode(_HEADER) + b",r=" + match[1]
-        messages = b",".join((self.first.removeprefix(_HEADER), challenge, answer))
+        without_proof = b"c=" + b64encode(_HEADER) + b",r=" + match[1]
+        messages = b",".join((self.first.removeprefix(_HEADER), challenge, without_proof))
         self._server_final = b"v=" + b64encode(hmac.digest(keys.server, messages, "sha256"))
         signature = hmac.digest(keys.stored, messages, "sha256")
-        return answer + b",p=" + b64encode(bytes(a ^ b for a, b in zip(keys.client, signature, strict=True)))
+        return without_proof + b",p=" + b64encode(bytes(a ^ b for a, b in zip(keys.client, signature, strict=True)))
 
     def verify(self, server_final: bytes) -> None:
         """Raise NetworkError 28000 unless the server's signature proves that it has the password's verifier."""

@@ -61,19 +61,19 @@ class TransactionResult:
     notices: list[str]
 
 
-def send(link: PooledConnection, sql: str, parameters: Sequence[object] = ()) -> None:
+def send(pooled: PooledConnection, sql: str, parameters: Sequence[object] = ()) -> None:
     """Queue a statement, unnamed, since the node caches plans by text. Raises QueryError."""
     if len(parameters) > PARAMETERS_MAX:
         raise QueryError(f"a statement can have at most {PARAMETERS_MAX} parameters", "54000")
-    values, types, formats = zip(*map(link.values.parameter, parameters), strict=True) if parameters else ((), (), ())
-    link.connection.send_query_params(encoded(sql), values, types, formats)
+    values, types, formats = zip(*map(pooled.values.parameter, parameters), strict=True) if parameters else ((), (), ())
+    pooled.connection.send_query_params(encoded(sql), values, types, formats)
 
 
 def execute(sql: str, parameters: Sequence[object], link: PooledConnection) -> Flow[Result]:
     """Run a statement in a transaction of its own."""
     send(link, sql, parameters)
-    (answer,) = yield from link.answers()
-    return _result(link, answer, [text for _, text in link.notices])
+    (pg_result,) = yield from link.answers()
+    return _result(link, pg_result, [text for _, text in link.notices])
 
 
 def transaction(
@@ -122,25 +122,25 @@ def _attempt(
     link.connection.pipeline_sync()
     results = []
     try:
-        results = [_result(link, answer, []) for answer in (yield from link.answers())[len(opening) :]]
+        results = [_result(link, pg_result, []) for pg_result in (yield from link.answers())[len(opening) :]]
         # Only the notices of COMMIT count, because a statement can raise any notice, or roll back the commit key.
-        earlier = len(link.notices)
+        notice_count = len(link.notices)
         send(link, f"{OWN}COMMIT")
         yield from link.answers()
-        repeats = COMMITTED_BEFORE in dict(link.notices[earlier:])
+        is_duplicate = COMMITTED_BEFORE in dict(link.notices[notice_count:])
     except QueryError as error:
         # The commit key was already used. The node reports that as an error if it cannot run the transaction again, or
         # if the returned rows could be mistaken for stored ones.
         if error.sqlstate not in (COMMITTED_BEFORE, NEVER_STORED) or COMMITTED_BEFORE not in dict(link.notices):
             raise
-        repeats = True
-    return TransactionResult([] if repeats else results, repeats, retries, [text for _, text in link.notices])
+        is_duplicate = True
+    return TransactionResult([] if is_duplicate else results, is_duplicate, retries, [text for _, text in link.notices])
 
 
-def _result(link: PooledConnection, answer: PGresult, notices: list[str]) -> Result:
-    columns = tuple([_column(answer.fname(place), answer.ftype(place)) for place in range(answer.nfields)])
-    tag = (answer.command_status or b"").decode()
-    return Result(columns, link.values.rows(answer), tag, answer.command_tuples or 0, notices)
+def _result(pooled: PooledConnection, pg_result: PGresult, notices: list[str]) -> Result:
+    columns = tuple([_column(pg_result.fname(index), pg_result.ftype(index)) for index in range(pg_result.nfields)])
+    tag = (pg_result.command_status or b"").decode()
+    return Result(columns, pooled.values.rows(pg_result), tag, pg_result.command_tuples or 0, notices)
 
 
 @lru_cache(maxsize=1024)

@@ -78,10 +78,10 @@ _FAST.register_dumper(dict, JsonbDumper)
 for _kind in (bytes, bytearray, memoryview):
     _FAST.register_dumper(_kind, _Hex)
 _FAST.register_loader("interval", TextLoader)
-_CAREFUL: Final = AdaptersMap(_FAST)
+_LENIENT: Final = AdaptersMap(_FAST)
 for _name in ("date", "time", "timetz", "timestamp", "json", "jsonb"):
-    _CAREFUL.register_loader(_name, _or_text(Transformer().get_loader(_TYPES[_name].oid, pq.Format.TEXT).load))
-_CAREFUL.register_loader("timestamptz", _or_text(lambda data: dt.datetime.fromisoformat(str(data, "ascii"))))
+    _LENIENT.register_loader(_name, _or_text(Transformer().get_loader(_TYPES[_name].oid, pq.Format.TEXT).load))
+_LENIENT.register_loader("timestamptz", _or_text(lambda data: dt.datetime.fromisoformat(str(data, "ascii"))))
 
 
 class Values:
@@ -92,8 +92,8 @@ class Values:
     """
 
     def __init__(self, *, is_utc: bool) -> None:
-        self._careful = Transformer(_context(_CAREFUL))
-        self._usual = Transformer(_context(_FAST)) if is_utc else self._careful
+        self._lenient = Transformer(_context(_LENIENT))
+        self._default = Transformer(_context(_FAST)) if is_utc else self._lenient
 
     def parameter(self, value: object) -> tuple[Buffer | None, int, int]:
         """A parameter's bytes, type and format. Raises QueryError."""
@@ -103,8 +103,8 @@ class Values:
             if isinstance(value, (bytes, bytearray, memoryview)):
                 return bytes(value), _BYTEA, pq.Format.BINARY
             if isinstance(value, (list, tuple)):
-                return ListDumper(list, self._usual).dump(_listed(value)), 0, pq.Format.TEXT
-            dumper = self._usual.get_dumper(value, PyFormat.TEXT)
+                return ListDumper(list, self._default).dump(_listed(value)), 0, pq.Format.TEXT
+            dumper = self._default.get_dumper(value, PyFormat.TEXT)
             oid = _integer_type(cast("int", value)) if isinstance(dumper, _Integer) else dumper.oid
             return dumper.dump(value), oid, pq.Format.TEXT
         except (psycopg.DataError, ValueError) as error:
@@ -117,9 +117,9 @@ class Values:
     def rows(self, result: PGresult) -> list[tuple[Any, ...]]:
         """The rows of a result."""
         try:
-            return _rows(self._usual, result)
+            return _rows(self._default, result)
         except _UNREADABLE:
-            return _rows(self._careful, result)
+            return _rows(self._lenient, result)
 
 
 def _rows(transformer: abc.Transformer, result: PGresult) -> list[tuple[Any, ...]]:

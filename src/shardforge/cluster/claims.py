@@ -27,7 +27,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.host.floors import Floor
 
-LOT_BITS: Final = 32
+RANDOM_BITS: Final = 32
 """The number of random low bits in a claim, which keep two copies of one disk from making the same claim."""
 
 
@@ -124,9 +124,9 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
     accounts: list[Account]
 
 
-def claim_above(claims: Iterable[int], lot: int) -> int:
-    """Return a claim that is higher than all of these, with `lot` as its random bits."""
-    return ((max(claims) >> LOT_BITS) + 1) << LOT_BITS | lot
+def claim_above(claims: Iterable[int], random_bits: int) -> int:
+    """Return a claim that is higher than all of these, with `random_bits` as its random bits."""
+    return ((max(claims) >> RANDOM_BITS) + 1) << RANDOM_BITS | random_bits
 
 
 def objection(node: NodeId, claim: int, testimonies: Iterable[Testimony], restored_at: str = "") -> str:
@@ -148,12 +148,12 @@ def runs_elsewhere(node: NodeId, address: str) -> str:
     return f"another process answers as node {node} at {address}, with a copy or the original of this data directory"
 
 
-def lost_commits(node: NodeId, own: Iterable[Account], testimonies: Collection[Testimony]) -> str:
+def lost_commits(node: NodeId, own_accounts: Iterable[Account], testimonies: Collection[Testimony]) -> str:
     """Return the reason to stop if this copy is a shard's only voter but lacks some of its commits, otherwise "".
 
     Such a copy would elect itself, and the commits would be lost.
     """
-    ends = {one.shard: one.last[1] for one in own if voters_of(one.members) == {node}}
+    ends = {one.shard: one.last[1] for one in own_accounts if voters_of(one.members) == {node}}
     for account in (account for one in testimonies for account in one.accounts):
         if account.applied > ends.get(account.shard, account.applied):
             return f"this data directory is an old copy of node {node}, and lacks commits of shard {account.shard}"
@@ -202,19 +202,19 @@ def floors_of(
     ends the leader's term, and so discards its record of its followers' progress.
     """
     groups = _groups(own, testimonies)
-    held = {one.shard for one in own} | {shard for shard, group in groups.items() if node in nodes_of(group)}
+    replica_shards = {one.shard for one in own} | {shard for shard, group in groups.items() if node in nodes_of(group)}
     floors: dict[ShardId, Floor] = {}
     for witness, account in ((one.witness, account) for one in testimonies for account in one.accounts):
-        if (shard := account.shard) in held:
+        if (shard := account.shard) in replica_shards:
             before = floors.get(shard, Floor(0, 0, 0))
-            misled = account.counted[1] > 0 and not has_entry(shard, *account.counted)
+            lacks_acked_entry = account.counted[1] > 0 and not has_entry(shard, *account.counted)
             # A learner's last entry may be on no voter.
             last = account.last if witness in voters_of(groups[shard]) else (0, 0)
-            floors[shard] = Floor(max(before.term, account.term + misled), *max(before[1:], last))
+            floors[shard] = Floor(max(before.term, account.term + lacks_acked_entry), *max(before[1:], last))
     return floors
 
 
-def _groups(own: Iterable[Account], testimonies: Iterable[Testimony]) -> dict[ShardId, ConfState]:
+def _groups(own_accounts: Iterable[Account], testimonies: Iterable[Testimony]) -> dict[ShardId, ConfState]:
     """The membership of each shard, according to the replica with the highest applied index."""
-    accounts = [*own, *(account for one in testimonies for account in one.accounts)]
+    accounts = [*own_accounts, *(account for one in testimonies for account in one.accounts)]
     return {account.shard: account.members for account in sorted(accounts, key=lambda account: account.applied)}

@@ -58,7 +58,7 @@ def excluded_nodes(
         )
 
     def choose(cuts: Iterable[Link]) -> tuple[Nodes, Nodes]:
-        apart = _apart(cuts)
+        apart = _cut_neighbours(cuts)
         touched = links.running.intersection(apart)
         order = sorted(touched, key=lambda node: (node in before, node in observers, len(apart[node]), node))
         serving = max(islice(_cliques(apart, links.running - touched, order, []), CHOICES_MAX), key=merit)
@@ -68,25 +68,25 @@ def excluded_nodes(
     return max(choices, key=lambda choice: has_majority(choice[0]))[1]
 
 
-def _apart(cuts: Iterable[Link]) -> dict[NodeId, set[NodeId]]:
+def _cut_neighbours(cuts: Iterable[Link]) -> dict[NodeId, set[NodeId]]:
     """Map each node to the nodes from which it is cut off in either direction."""
-    apart: dict[NodeId, set[NodeId]] = {}
+    cut_from: dict[NodeId, set[NodeId]] = {}
     for source, target in cuts:
-        apart.setdefault(source, set()).add(target)
-        apart.setdefault(target, set()).add(source)
-    return apart
+        cut_from.setdefault(source, set()).add(target)
+        cut_from.setdefault(target, set()).add(source)
+    return cut_from
 
 
 def _cliques(
-    apart: Mapping[NodeId, set[NodeId]], chosen: Nodes, left: list[NodeId], tried: list[NodeId]
+    apart: Mapping[NodeId, set[NodeId]], chosen: Nodes, candidates: list[NodeId], tried: list[NodeId]
 ) -> Iterator[Nodes]:
-    """Yield the maximal cut-free sets that extend `chosen` with nodes of `left` and admit no node of `tried`."""
-    if not left and not tried:
+    """Yield the maximal cut-free sets that extend `chosen` with nodes of `candidates` and admit no node of `tried`."""
+    if not candidates and not tried:
         yield chosen
         return
-    pivot = (tried or left)[0]
-    for node in [one for one in left if one == pivot or one in apart[pivot]]:
-        left = [one for one in left if one != node]
-        fitting, fitted = ([one for one in some if one not in apart[node]] for some in (left, tried))
-        yield from _cliques(apart, chosen | {node}, fitting, fitted)
+    pivot = (tried or candidates)[0]
+    for node in [one for one in candidates if one == pivot or one in apart[pivot]]:
+        candidates = [one for one in candidates if one != node]
+        next_candidates, next_tried = ([one for one in some if one not in apart[node]] for some in (candidates, tried))
+        yield from _cliques(apart, chosen | {node}, next_candidates, next_tried)
         tried = [*tried, node]

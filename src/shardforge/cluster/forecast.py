@@ -32,7 +32,7 @@ GAIN_MIN: Final = 1.5
 KEYS_MIN: Final = 64
 """The minimum sample size. Fewer keys do not show how the load is distributed."""
 CUTS_MAX: Final = 64
-ALIKE: Final = 0.95
+TIE_RATIO: Final = 0.95
 """Gains of at least this fraction of the best one are treated as equal, since they differ only by sampling noise."""
 
 
@@ -62,7 +62,7 @@ def forecast(sample: Sequence[SampledRequest], start: bytes, end: bytes, *, gath
         for place, (below, above) in enumerate(pairwise(keys), start=1)
         if not above.startswith(below)
     ]
-    best = _best(sample, [one for one in between if one.keeps_together and start < one.at < end])
+    best = _best_cuts(sample, [one for one in between if one.keeps_together and start < one.at < end])
     if not best:
         return Forecast()
     cut = min(best, key=lambda one: (not one.is_between_tables, -best[one]))  # keep rows with their index entries
@@ -75,38 +75,38 @@ def cut_for_size(
 ) -> bytes | None:
     """Choose the best cut for the load among those near the shard's midpoint by size. None if no cut exists."""
     near = near_middle(candidates, total, start, end)
-    if not near or sum([len(piece.keys) for piece in sample]) < KEYS_MIN:
+    if not near or sum([len(request.keys) for request in sample]) < KEYS_MIN:
         return choose(candidates, total, start, end)
-    best = list(_best(sample, near))
+    best = list(_best_cuts(sample, near))
     return choose([one for one in best if one.is_between_tables] or best, total, start, end)
 
 
-def _best(sample: Sequence[SampledRequest], candidates: Sequence[Candidate]) -> dict[Candidate, float]:
+def _best_cuts(sample: Sequence[SampledRequest], candidates: Sequence[Candidate]) -> dict[Candidate, float]:
     """Return the nearly best candidates with their gains. If there are many, try a sample plus table boundaries."""
-    tried = [*_thinned(candidates), *_thinned([one for one in candidates if one.is_between_tables])]
+    tried = [*_subsample(candidates), *_subsample([one for one in candidates if one.is_between_tables])]
     halves = [half for half in (sample[: len(sample) // 2], sample[len(sample) // 2 :]) if _work(half, b"")]
     before = [_work(half, b"") for half in halves]
     gains: dict[Candidate, float] = {}
     for candidate in tried:
         gains[candidate] = min(work / _work(half, candidate.at) for work, half in zip(before, halves, strict=True))
         yield_point()
-    least = ALIKE * max(gains.values(), default=0.0)
-    return {candidate: gain for candidate, gain in gains.items() if gain >= least}
+    threshold = TIE_RATIO * max(gains.values(), default=0.0)
+    return {candidate: gain for candidate, gain in gains.items() if gain >= threshold}
 
 
-def _thinned(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
+def _subsample(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
     """Sample about `CUTS_MAX` candidates, evenly spaced by the amount of data below them."""
     if len(candidates) <= CUTS_MAX:
         return candidates
     return list({one.below * CUTS_MAX // candidates[-1].below: one for one in reversed(candidates)}.values())
 
 
-def _work(pieces: Iterable[SampledRequest], at: bytes) -> float:
+def _work(requests: Iterable[SampledRequest], at: bytes) -> float:
     """The work of the busier leader after a cut at `at`. An empty key gives the work of the whole shard."""
     left = right = 0.0
-    for keys, weight, locked in pieces:
-        place = bisect_left(keys, at)
-        below, above = weight * place, weight * (len(keys) - place)
+    for keys, weight, locked in requests:
+        index = bisect_left(keys, at)
+        below, above = weight * index, weight * (len(keys) - index)
         if locked is None:
             left += _REQUEST * below
             right += _REQUEST * above

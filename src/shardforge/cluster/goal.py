@@ -72,20 +72,20 @@ def next_step(
             return Step((node,), ConfChange((Change(ChangeKind.ADD_LEARNER, node),)))
     change = _change_of_voters(members, goal)
     if not change.changes:
-        spare = sorted(present - goal.nodes)
-        gone = tuple(Change(ChangeKind.REMOVE, node) for node in spare[:1])
-        return Step((), ConfChange(gone)) if gone else None
+        surplus = sorted(present - goal.nodes)
+        removals = tuple(Change(ChangeKind.REMOVE, node) for node in surplus[:1])
+        return Step((), ConfChange(removals)) if removals else None
     promoted = [NodeId(c.node) for c in change.changes if c.kind is ChangeKind.ADD_VOTER]
     if not all(node in alive and _caught_up(match.get(node, 0), last) for node in promoted):
         return None
-    return Step((), change) if _bears(members, change, alive) else None
+    return Step((), change) if _keeps_quorum(members, change, alive) else None
 
 
 def without(members: ConfState, node: NodeId, working: Collection[NodeId]) -> ConfChange | None:
     """Return the change that removes a replica so that it can be rebuilt, or None if too few of the others work."""
     change = ConfChange((Change(ChangeKind.REMOVE, node),))
     voters = voters_of(members) - {node}
-    return change if voters and not members.voters_outgoing and _bears(members, change, working) else None
+    return change if voters and not members.voters_outgoing and _keeps_quorum(members, change, working) else None
 
 
 def may_remove(
@@ -104,12 +104,12 @@ def may_remove(
     return not is_damaged and 2 * len(reached) > len(voters)
 
 
-def vote_for(
-    members: ConfState, whole: Collection[NodeId], match: Mapping[NodeId, int], last: int
+def promote_learner(
+    members: ConfState, intact: Collection[NodeId], match: Mapping[NodeId, int], last: int
 ) -> ConfChange | None:
     """Return a change that promotes a learner to take over from a corrupt leader, or None if no learner is ready."""
     for node in sorted(NodeId(node) for node in members.learners):
-        if node in whole and _caught_up(match.get(node, 0), last) and not members.voters_outgoing:
+        if node in intact and _caught_up(match.get(node, 0), last) and not members.voters_outgoing:
             return ConfChange((Change(ChangeKind.ADD_VOTER, node),))
     return None
 
@@ -133,7 +133,7 @@ def _caught_up(match: int, last: int) -> bool:
     return match >= last or (match > 0 and match + CAUGHT_UP_ENTRIES >= last)
 
 
-def _bears(members: ConfState, change: ConfChange, alive: Collection[NodeId]) -> bool:
+def _keeps_quorum(members: ConfState, change: ConfChange, alive: Collection[NodeId]) -> bool:
     """Whether a majority of the voters is alive before, during and after the change."""
     before = restore(members)
     after = apply(before, change)

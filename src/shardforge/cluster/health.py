@@ -72,29 +72,29 @@ class Health:
             shard: {node for node, replica in group.replicas.items() if node in alive and not replica.failure}
             for shard, group in groups.items()
         }
-        awaited, self._awaited = self._awaited, {}
+        targets, self._awaited = self._awaited, {}
         stuck, self._stuck = self._stuck, {}
-        found: Problems = {}
+        problems: Problems = {}
         for shard, group in groups.items():
             for node, replica in group.replicas.items():
-                before = awaited.get((shard, node))
-                if before is None or replica.applied >= before.entry:
-                    before = _Awaited(group.applied, now)
-                self._awaited[shard, node] = before
+                target = targets.get((shard, node))
+                if target is None or replica.applied >= target.entry:
+                    target = _Awaited(group.applied, now)
+                self._awaited[shard, node] = target
                 lone = set(group.replicas) | set(group.voters) == {node}
-                problem = _problem(replica, group.applied, now - before.since, lone=lone) if node in alive else ""
+                problem = _problem(replica, group.applied, now - target.since, lone=lone) if node in alive else ""
                 if node in alive and 0 < replica.applied < replica.last:
-                    at = stuck.get((shard, node))
-                    at = self._stuck[shard, node] = (
-                        at if at and at.entry == replica.applied else _Awaited(replica.applied, now)
+                    stall = stuck.get((shard, node))
+                    stall = self._stuck[shard, node] = (
+                        stall if stall and stall.entry == replica.applied else _Awaited(replica.applied, now)
                     )
-                    problem = problem or _stuck(replica, now - at.since)
+                    problem = problem or _stuck(replica, now - stall.since)
                 if problem:
-                    found.setdefault(shard, {})[node] = problem
+                    problems.setdefault(shard, {})[node] = problem
             for node in set(group.voters) - set(alive):
-                found.setdefault(shard, {})[node] = SILENT
-        before_all, self.problems = _by_replica(self.problems), found
-        return self._changes(before_all, _by_replica(found), alive)
+                problems.setdefault(shard, {})[node] = SILENT
+        previous, self.problems = _by_replica(self.problems), problems
+        return self._changes(previous, _by_replica(problems), alive)
 
     def _changes(
         self,
@@ -104,16 +104,16 @@ class Health:
     ) -> list[str]:
         """Describe new and resolved problems. A change in how far a replica lags is not reported."""
         silent = {node for (_, node), problem in new.items() if problem == SILENT}
-        lost, back = silent - self._silent, self._silent.intersection(alive)
-        self._silent = (self._silent | lost) - back
-        ended = old.keys() - new.keys() - self._with_node
+        lost, recovered = silent - self._silent, self._silent.intersection(alive)
+        self._silent = (self._silent | lost) - recovered
+        resolved = old.keys() - new.keys() - self._with_node
         self._with_node = {one for one, problem in new.items() if problem == SILENT or one in self._with_node}
-        begun = new.keys() - old.keys() - self._with_node
+        appeared = new.keys() - old.keys() - self._with_node
         return [
             *(f"node {node} does not answer" for node in sorted(lost)),
-            *(f"node {node} answers again" for node in sorted(back)),
-            *(f"shard {shard}, node {node}: {new[shard, node]}" for shard, node in sorted(begun)),
-            *(f"shard {shard}, node {node}: healthy again" for shard, node in sorted(ended)),
+            *(f"node {node} answers again" for node in sorted(recovered)),
+            *(f"shard {shard}, node {node}: {new[shard, node]}" for shard, node in sorted(appeared)),
+            *(f"shard {shard}, node {node}: healthy again" for shard, node in sorted(resolved)),
         ]
 
 

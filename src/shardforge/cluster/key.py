@@ -80,7 +80,7 @@ def replaces(given: ClusterKey, own: ClusterKey) -> bool:
     return given != own and (given.step, given.required) >= (own.step, own.required)
 
 
-def all_hold(members: Iterable[Member], holders: Collection[NodeId]) -> bool:
+def all_members_have_key(members: Iterable[Member], holders: Collection[NodeId]) -> bool:
     """Whether all members have stored the key, so that it can advance to its next step."""
     return all(member.id in holders for member in present(members))
 

@@ -140,17 +140,17 @@ class _Scales:
         paths: deque[tuple[NodeId, list[Transfer]]] = deque([(source, [])])
         while paths:
             node, path = paths.popleft()
-            for shard, heirs in self.offers[node].items():
-                for heir in sorted(heirs, key=led.__getitem__):
-                    chain = [*path, Transfer(shard, node, heir)]
-                    if led[source] - led[heir] > band and self._helps(chain):
+            for shard, targets in self.offers[node].items():
+                for target in sorted(targets, key=led.__getitem__):
+                    chain = [*path, Transfer(shard, node, target)]
+                    if led[source] - led[target] > band and self._improves_balance(chain):
                         return chain
-                    if heir not in seen and len(chain) < longest:
-                        seen.add(heir)
-                        paths.append((heir, chain))
+                    if target not in seen and len(chain) < longest:
+                        seen.add(target)
+                        paths.append((target, chain))
         return []
 
-    def _helps(self, chain: Sequence[Transfer]) -> bool:
+    def _improves_balance(self, chain: Sequence[Transfer]) -> bool:
         """Whether the chain improves the balance by more than measurement noise could undo.
 
         Imbalance is the sum of the nodes' squared weights. For a single transfer, this test is the same as

@@ -59,7 +59,7 @@ class LinkReport(msgspec.Struct, frozen=True, array_like=True):
     condition: Condition | None = None
 
     @property
-    def tells_of_trouble(self) -> bool:
+    def has_link_problems(self) -> bool:
         """Whether other nodes relay this report. A node without link problems reaches all others directly."""
         return bool(self.unanswered or self.distrusted or self.ended)
 
@@ -90,7 +90,7 @@ class _Record:
         self.against = 0
         self.probation.note_good_round()
 
-    def note_silence(self) -> None:
+    def record_missed_round(self) -> None:
         """Record that the other node completed a round but did not respond."""
         self.against += 1
         if self.against == CUT_ROUNDS:
@@ -120,7 +120,7 @@ class LinkTable:
 
     def told(self) -> list[LinkReport]:
         """The reports to attach to a probe or its response."""
-        return [self.own, *(one for one in self.reports.values() if one.tells_of_trouble and one.age < RUNNING_ROUNDS)]
+        return [self.own, *(one for one in self.reports.values() if one.has_link_problems and one.age < RUNNING_ROUNDS)]
 
     def end_round(self, answered: Mapping[NodeId, bool]) -> None:
         """Finish a round, recording which of the other nodes responded."""
@@ -134,7 +134,7 @@ class LinkTable:
             elif report is None:
                 record.against = 0
             elif report.round != record.seen_round:
-                record.note_silence()
+                record.record_missed_round()
             if report is not None:
                 record.seen_round = report.round
         unanswered = {node: record.against for node, record in records.items() if not answered[node]}
@@ -160,50 +160,50 @@ class LinkTable:
         distrusted = {Link(report.node, node) for report in reports for node in report.distrusted}
         if not distrusted:
             return Connectivity(running)
-        doubted = _doubted(reports, running)
-        cut = frozenset(doubted if doubted & distrusted else ())
+        suspect = _suspect_links(reports, running)
+        cut = frozenset(suspect if suspect & distrusted else ())
         return Connectivity(running, cut, frozenset(distrusted - cut))
 
     def detours(self) -> dict[NodeId, list[NodeId]]:
         """The shortest indirect route to each node whose direct link is distrusted, if one exists."""
         if not self.own.distrusted:
             return {}
-        ways = self._ways()
+        ways = self._routes()
         return {node: ways[node] for node in self.own.distrusted if node in ways}
 
     def is_isolated(self) -> bool:
         """Whether cuts separate this node from at least half of the running nodes, even with detours."""
         has_cut = any(node in self.reports for node in self.own.distrusted)
-        return has_cut and 2 * len(self._ways()) <= len(self.reports) + 1
+        return has_cut and 2 * len(self._routes()) <= len(self.reports) + 1
 
-    def _ways(self) -> dict[NodeId, list[NodeId]]:
+    def _routes(self) -> dict[NodeId, list[NodeId]]:
         """The shortest route to each reachable node, by breadth-first search."""
         reports = {self.own.node: self.own, **self.reports}
-        ways: dict[NodeId, list[NodeId]] = {self.own.node: []}
+        routes: dict[NodeId, list[NodeId]] = {self.own.node: []}
         reached = [self.own.node]
         for node in reached:
             report = reports[node]
-            for other in sorted(reports.keys() - ways.keys() - {*report.distrusted, *report.unanswered}):
-                ways[other] = [*ways[node], other]
+            for other in sorted(reports.keys() - routes.keys() - {*report.distrusted, *report.unanswered}):
+                routes[other] = [*routes[node], other]
                 reached.append(other)
-        return ways
+        return routes
 
-    def unheard_here(self) -> set[NodeId]:
+    def peers_reporting_silence(self) -> set[NodeId]:
         """The nodes that have recently reported that this node does not respond to them."""
         here = self.own.node
         return {node for node, one in self.reports.items() if here in one.unanswered and one.age <= CUT_ROUNDS}
 
 
-def _doubted(reports: Sequence[LinkReport], running: Collection[NodeId]) -> set[Link]:
+def _suspect_links(reports: Sequence[LinkReport], running: Collection[NodeId]) -> set[Link]:
     return {
         Link(report.node, node)
         for report in reports
-        for node, against in report.unanswered.items()
-        if against >= DOUBT_ROUNDS and node in running
+        for node, missed_rounds in report.unanswered.items()
+        if missed_rounds >= DOUBT_ROUNDS and node in running
     }
 
 
-def in_words(faults: Mapping[Link, bool]) -> list[str]:
+def describe_faults(faults: Mapping[Link, bool]) -> list[str]:
     """Describe each link of `Connectivity.faults` in a clause, combining both directions if they match."""
     clauses = []
     for (source, target), cut in faults.items():

@@ -32,7 +32,7 @@ class Liveness:
 
     def __init__(self, own: NodeId, now: float, *, silent_after: float, down_after: float) -> None:
         self.heard_at: dict[NodeId, float] = {}
-        self._heard_of_at: dict[NodeId, float] = {}
+        self._indirect_contact_at: dict[NodeId, float] = {}
         self._own = own
         self._listening_since = now
         self._listened_at = now
@@ -52,7 +52,7 @@ class Liveness:
     def forget(self, node: NodeId) -> None:
         """Forget a node that is no longer a member."""
         self.heard_at.pop(node, None)
-        self._heard_of_at.pop(node, None)
+        self._indirect_contact_at.pop(node, None)
 
     def silence(self, node: NodeId, now: float) -> float:
         """The seconds for which this process has been listening without a response from the node."""
@@ -60,22 +60,22 @@ class Liveness:
             return 0.0
         return now - max(self.heard_at.get(node, self._listening_since), self._listening_since)
 
-    def hear_of(self, nodes: Iterable[NodeId], now: float) -> None:
+    def record_indirect_contact(self, nodes: Iterable[NodeId], now: float) -> None:
         """Record that peers report these nodes as running. They may be silent behind a cut link, but are not down."""
-        self._heard_of_at.update(dict.fromkeys(nodes, now))
+        self._indirect_contact_at.update(dict.fromkeys(nodes, now))
 
     def sight(self, nodes: Iterable[NodeId], now: float) -> LivenessSnapshot:
         """Classify these nodes as of `now`."""
         silences = {node: self.silence(node, now) for node in nodes}
         return LivenessSnapshot(
-            frozenset(node for node in silences if self._alive(node, now)),
+            frozenset(node for node in silences if self._is_alive(node, now)),
             frozenset(node for node, seconds in silences.items() if seconds > self._silent_after),
-            frozenset(node for node, seconds in silences.items() if self._down(node, seconds, now)),
+            frozenset(node for node, seconds in silences.items() if self._is_down(node, seconds, now)),
         )
 
-    def _down(self, node: NodeId, silence: float, now: float) -> bool:
-        return min(silence, now - self._heard_of_at.get(node, -inf)) > self.down_after
+    def _is_down(self, node: NodeId, silence: float, now: float) -> bool:
+        return min(silence, now - self._indirect_contact_at.get(node, -inf)) > self.down_after
 
-    def _alive(self, node: NodeId, now: float) -> bool:
+    def _is_alive(self, node: NodeId, now: float) -> bool:
         heard = now if node == self._own else self.heard_at.get(node)
         return heard is not None and now - heard <= self._silent_after

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
-from shardforge.cluster.rebalance import SMALL_BYTES, Balance, byte_moves, movable, will_hold
+from shardforge.cluster.rebalance import SMALL_BYTES, Balance, byte_moves, movable, projected_bytes
 from shardforge.cluster.work import clearing_moves, lone_shard, placed_by_work, work_moves
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -69,8 +69,8 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
             "55000",
             hint="A machine holds at most one replica of a shard. Only its first process can hold the meta shard.",
         )
-    rest = [NodeId(node) for node in shard.members.voters if node != source]
-    if view.crowd(target, rest) > view.crowd(source, rest):
+    other_voters = [NodeId(node) for node in shard.members.voters if node != source]
+    if view.crowd(target, other_voters) > view.crowd(source, other_voters):
         raise ConsensusError(
             f"{name} would have more voters in one failure domain than it has now",
             "55000",
@@ -92,19 +92,19 @@ def scattering(
     largest = max((shard.size_bytes for shard in shards if shard.id != META_SHARD), default=0)
     balance = Balance(0.0, largest // 2, small_bytes)
     free = {shard.id for shard in movable(view, shards, under_way)}
-    working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
+    work_placed = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
     for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # extra passes empty the reserved processes
-        large = [shard for shard in shards if shard.id not in working]
-        held = will_hold(large, goals, view.able)
-        small = [shard for shard in shards if shard.id in working]
+        large = [shard for shard in shards if shard.id not in work_placed]
+        held = projected_bytes(large, goals, view.able)
+        small = [shard for shard in shards if shard.id in work_placed]
         found = clearing_moves(view, small, goals, [shard for shard in shards if shard.id in free], held, len(free))
         if not found:
             found = byte_moves(view, [shard for shard in large if shard.id in free], held, balance, len(free))
             found += work_moves(view, small, goals, free, balance, len(free))
         moves += found
-        made = {move.shard: move for move in found}
-        shards = [_moved(shard, made[shard.id]) if shard.id in made else shard for shard in shards]
+        by_shard = {move.shard: move for move in found}
+        shards = [_moved(shard, by_shard[shard.id]) if shard.id in by_shard else shard for shard in shards]
     free -= {move.shard for move in moves}
     staying = [shard for shard in shards if shard.id in free]
     room = 0 if lone_shard(staying) else len(staying)

@@ -104,11 +104,11 @@ def machines_ever(members: Collection[Member]) -> int:
 
 def taken_out(members: Collection[Member], member: Member) -> list[Member]:
     """Return the rows that mark a node, and its machine's further processes, as draining."""
-    most = machines_ever(members)
-    return [replace(one, state=DRAINING, left_of=most) for one in (member, *further(members, member.id))]
+    peak = machines_ever(members)
+    return [replace(one, state=DRAINING, left_of=peak) for one in (member, *further(members, member.id))]
 
 
-def like_its_machine(member: Member, members: Iterable[Member]) -> Member:
+def with_machine_observer_flag(member: Member, members: Iterable[Member]) -> Member:
     """Return the member with the observer flag of its machine's first process.
 
     The stored flag may be wrong, because earlier releases marked every further process as an observer.
@@ -132,10 +132,10 @@ def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]
 
 
-def former_selves(members: Iterable[Member], newcomer: Member) -> list[Member]:
+def previous_at_address(members: Iterable[Member], newcomer: Member) -> list[Member]:
     """The members that had the same address as a newly joining machine, which has therefore lost its disk."""
-    there = [one for one in present(members) if one.address == newcomer.address and one.id != newcomer.id]
-    return [] if newcomer.machine else [one for one in there if not one.machine]
+    same_address = [one for one in present(members) if one.address == newcomer.address and one.id != newcomer.id]
+    return [] if newcomer.machine else [one for one in same_address if not one.machine]
 
 
 def odd(count: int) -> int:
@@ -148,7 +148,7 @@ def admit(
     token: str,
     address: str,
     version: str,
-    wanted: int,
+    requested_id: int,
     now_us: int,
     *,
     observer: bool = False,
@@ -178,17 +178,17 @@ def admit(
                 )
             return replace(member, address=address, version=version, locality=locality)
     taken = {member.id for member in members}
-    if wanted in taken:
+    if requested_id in taken:
         raise StorageError(
-            f"node id {wanted} was given to another node",
+            f"node id {requested_id} was given to another node",
             "F0000",
             hint="Leave cluster.node_id at 0, and the cluster chooses one.",
         )
-    chosen = wanted or max(taken, default=0) + 1
+    chosen = requested_id or max(taken, default=0) + 1
     # Otherwise a process that starts while its machine is leaving would get replicas, then stop with the machine.
     state = DRAINING if any(one.id == machine and one.state != ACTIVE for one in members) else ACTIVE
     member = Member(NodeId(chosen), address, state, token, version, now_us, observer, locality, machine, process)
-    return like_its_machine(member, members)
+    return with_machine_observer_flag(member, members)
 
 
 def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collection[NodeId]) -> Member:
@@ -199,19 +199,19 @@ def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collect
     member = _existing(members, node)
     if member.state != ACTIVE:
         return member
-    rest = [m.id for m in members if m.id != node and m.may_vote and not m.machine]
-    if not rest:
+    other_voters = [m.id for m in members if m.id != node and m.may_vote and not m.machine]
+    if not other_voters:
         raise ConsensusError(
             f"node {node} is the last one of the cluster that may vote",
             "55000",
             hint="Stop it instead; its data directory is the cluster.",
         )
     # When a running node leaves, its shards may keep an even number of voters so that the quorum does not shrink.
-    wanted = min(len(rest), odd(min(factor, len(rest) + (node in alive))))
-    answering = sum(other in alive for other in rest)
-    if member.may_vote and 2 * answering <= wanted:
+    voter_count = min(len(other_voters), odd(min(factor, len(other_voters) + (node in alive))))
+    responsive = sum(other in alive for other in other_voters)
+    if member.may_vote and 2 * responsive <= voter_count:
         raise ConsensusError(
-            f"without node {node} too few nodes would answer: {answering} of {wanted} voters",
+            f"without node {node} too few nodes would answer: {responsive} of {voter_count} voters",
             "55000",
             hint="Start the nodes that are down, or add others, and try again.",
         )

@@ -22,7 +22,7 @@ QUIET_SHARE = 0.5
 """Shards are quiet enough to merge below this fraction of the load that can trigger a split."""
 IDLE_SHARE = 0.1
 """A shard below this fraction of the split-triggering load can be merged however loaded its neighbour is."""
-ROOM_TIMES = 2
+FREE_SPACE_FACTOR = 2
 """The left shard's disks need this many times the right shard's size free, for its log and compactions."""
 
 
@@ -58,7 +58,7 @@ def small_neighbours(
 
     def has_room(left: ShardState, right: ShardState) -> bool:
         disks = nodes_of(left.members) & limits.free.keys()
-        return all(limits.free[node] >= ROOM_TIMES * right.size_bytes for node in disks)
+        return all(limits.free[node] >= FREE_SPACE_FACTOR * right.size_bytes for node in disks)
 
     return [
         (left.id, right.id)

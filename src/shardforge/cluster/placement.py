@@ -124,7 +124,7 @@ class View:
         self.sight = sight
         self.use = use or {}
         self._copies = max(1, min(factor, machine_count(active)))
-        self._promised = odd(min(factor, machines_ever(members)))
+        self._expected_voters = odd(min(factor, machines_ever(members)))
         """The number of voters that shards have had, and should have again once missing machines are replaced."""
         self.factor = factor = odd(self._copies)
         """The number of voters of a new shard.
@@ -134,14 +134,14 @@ class View:
         self._further = {member.id: member.machine for member in known if member.machine}
         self.able = frozenset(member.id for member in active if not member.observer)
         """The nodes that are eligible to hold voters."""
-        self._firsts = self.able.difference(self._further)
+        self._first_processes = self.able.difference(self._further)
         self.up = self.able - sight.down
         self.excluded = frozenset(excluded)
         self.roomless = frozenset(roomless)
         self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
         sizes = Counter(map(self.machine_of, self.able))
-        self.reserved = frozenset(node for node in self._firsts if sizes[node] >= RESERVING_PROCESSES)
+        self.reserved = frozenset(node for node in self._first_processes if sizes[node] >= RESERVING_PROCESSES)
         """The first processes of large machines. Any of them may become the controller, so none holds data shards.
 
         The set depends only on the membership, so no shard moves because the controller changes or a process restarts.
@@ -152,7 +152,7 @@ class View:
         self.places = _FailureDomains(active)
         self._depth = self.places.depth
         self._wanted = frozenset(self.observers - sight.down)
-        most = min(META_VOTERS, len(self._firsts)) if machines_ever(members) >= META_VOTERS else factor
+        most = min(META_VOTERS, len(self._first_processes)) if machines_ever(members) >= META_VOTERS else factor
         self._meta_is_wider = 1 < factor < most and self._bears_loss(most) >= self._bears_loss(factor)
         """Whether the meta shard should have more than `factor` voters: five, or four while a machine is missing.
 
@@ -169,17 +169,17 @@ class View:
         """
         chosen: list[NodeId] = []
         for _ in range(count):  # not `choose`: the number of voters must not depend on which nodes respond
-            chosen.append(min(self._firsts - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
+            chosen.append(min(self._first_processes - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
         crowds = [self.crowd(node, chosen) for node in chosen]
         return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
 
     def voters_wanted(self, shard: ShardState) -> int:
         """The target number of voters. The meta shard grows to five only while five machines respond."""
-        may_grow = len(self.ready & self._firsts) >= META_VOTERS or len(shard.members.voters) > self.factor
+        may_grow = len(self.ready & self._first_processes) >= META_VOTERS or len(shard.members.voters) > self.factor
         usual = self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
         if len(shard.members.voters) <= usual:
             return usual
-        return max(usual, min(self.fewest_voters(shard), len(self._firsts)))
+        return max(usual, min(self.fewest_voters(shard), len(self._first_processes)))
 
     def fewest_voters(self, shard: ShardState) -> int:
         """Return the fewest voters that the shard may shrink to without a smaller quorum.
@@ -188,10 +188,10 @@ class View:
         operator can go below that by lowering the factor, or by removing a running machine without replacing it.
         """
         machines = {self.machine_of(NodeId(node)) for node in shard.members.voters}
-        promised = max(self._promised, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
-        fewest = min(len(machines), promised) // 2 * 2
+        expected = max(self._expected_voters, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
+        fewest = min(len(machines), expected) // 2 * 2
         if (machines - self.able) & self.sight.alive:
-            fewest = min(fewest, len(self._firsts))
+            fewest = min(fewest, len(self._first_processes))
         return max(1, fewest)
 
     def can_spare_a_voter(self, shard: ShardState) -> bool:
@@ -200,7 +200,7 @@ class View:
         A meta shard with four voters need not wait if no machine is missing, because it would wait forever.
         """
         count = len(shard.members.voters)
-        return count > self.fewest_voters(shard) or count >= max(self._promised, self.voters_wanted(shard))
+        return count > self.fewest_voters(shard) or count >= max(self._expected_voters, self.voters_wanted(shard))
 
     def copies_wanted(self, shard: ShardState) -> int:
         """The target number of replicas, excluding those on observers."""
@@ -216,7 +216,7 @@ class View:
         Only a machine's first process can hold the meta shard, because its other processes need that shard to join and
         to leave.
         """
-        return self._firsts if shard.id == META_SHARD else self.able
+        return self._first_processes if shard.id == META_SHARD else self.able
 
     def apart(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """Keep only the first of these nodes from each machine, preserving their order."""
@@ -249,8 +249,8 @@ class View:
         """For each of the node's failure domains, the number of `others` that share it."""
         rows = [self.places[other] for other in others if other != node]
         counts = []
-        for depth, place in enumerate(self.places[node]):
-            rows = [row for row in rows if row[depth] == place]  # domains are nested
+        for depth, domain in enumerate(self.places[node]):
+            rows = [row for row in rows if row[depth] == domain]  # domains are nested
             counts.append(len(rows))
         return tuple(counts)
 
@@ -262,7 +262,7 @@ class View:
             distinct = set(column)
             if len(distinct) == len(column):
                 break  # then they share no narrower domain either
-            counts = [column.count(place) for place in distinct]
+            counts = [column.count(domain) for domain in distinct]
             totals[depth] = sum(count * (count - 1) // 2 for count in counts)
         return tuple(totals)
 
@@ -286,27 +286,27 @@ def choose(
     taken: Sequence[NodeId],
     candidates: Iterable[NodeId],
     count: int,
-    held: Mapping[NodeId, int],
+    node_bytes: Mapping[NodeId, int],
     holders: Collection[NodeId] = (),
-    spared: Collection[NodeId] = (),
+    deprioritized: Collection[NodeId] = (),
 ) -> list[NodeId]:
     """Choose up to `count` nodes on distinct unused machines: least crowded, then least full, then lowest id.
 
     At equal crowding, a node that already holds the shard is preferred. A node that does not hold it, and is silent,
-    sick or without room, ranks last. A `spared` node ranks after fuller ones.
+    sick or without room, ranks last. A `deprioritized` node ranks after fuller ones.
     """
     chosen = list(taken)
     machines = {view.machine_of(node) for node in taken}
-    left = [node for node in candidates if view.machine_of(node) not in machines]
+    remaining = [node for node in candidates if view.machine_of(node) not in machines]
 
     def preference(node: NodeId) -> tuple[bool, Crowding, bool, bool, int, NodeId]:
         holds = node in holders
-        hopeless = not holds and (node not in view.sight.alive or node in view.roomless | view.excluded)
-        return hopeless, view.crowd(node, chosen), not holds, node in spared, held.get(node, 0), node
+        is_unavailable = not holds and (node not in view.sight.alive or node in view.roomless | view.excluded)
+        return is_unavailable, view.crowd(node, chosen), not holds, node in deprioritized, node_bytes.get(node, 0), node
 
-    while left and len(chosen) < len(taken) + count:
-        best = min(left, key=preference)
-        left = [node for node in left if view.machine_of(node) != view.machine_of(best)]
+    while remaining and len(chosen) < len(taken) + count:
+        best = min(remaining, key=preference)
+        remaining = [node for node in remaining if view.machine_of(node) != view.machine_of(best)]
         chosen.append(best)
     return chosen[len(taken) :]
 
@@ -320,12 +320,12 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     - Even a leaving voter keeps its vote if the quorum would be smaller without it.
     - A shard whose voters are all down gets an empty goal, because only they have its data.
     """
-    members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
+    members, factor, eligible = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)
-    stay = _stay(view, shard, factor, held)
-    spared = () if shard.id == META_SHARD else view.reserved
-    up = stay + choose(view, stay, view.up & homes, factor - len(stay), held, holders, spared)
-    lost = sorted(homes & view.sight.down & holders, key=lambda n: (n not in voters, n))
+    retained = _retained_voters(view, shard, factor, held)
+    deprioritized = () if shard.id == META_SHARD else view.reserved
+    up = retained + choose(view, retained, view.up & eligible, factor - len(retained), held, holders, deprioritized)
+    lost = sorted(eligible & view.sight.down & holders, key=lambda n: (n not in voters, n))
     lost = view.apart(up + lost)[len(up) : factor]
     voting = up + [node for node in lost if node in voters]
     chosen = voting[: min(odd(len(voting)), max(0, 2 * len(up) - 1))]
@@ -333,8 +333,8 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
         return Goal(frozenset(), frozenset())
     if len(chosen) < (fewest := view.fewest_voters(shard)):
         chosen = view.apart(up + sorted(voters, key=lambda node: (node not in view.sight.alive, node)))[:fewest]
-    complete = len(stay) == view.voters_wanted(shard)
-    if complete and move is not None and move.source in chosen and move.target in view.up & homes:
+    complete = len(retained) == view.voters_wanted(shard)
+    if complete and move is not None and move.source in chosen and move.target in view.up & eligible:
         moved = [node for node in up if node != move.source] + [move.target]
         if view.apart(moved) == moved:
             chosen, up = [node for node in chosen if node != move.source] + [move.target], moved
@@ -342,7 +342,7 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
     return Goal(frozenset(chosen), frozenset(up + lost) - frozenset(chosen) | observers)
 
 
-def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]) -> list[NodeId]:
+def _retained_voters(view: View, shard: ShardState, factor: int, node_bytes: Mapping[NodeId, int]) -> list[NodeId]:
     """The voters that can stay, preferring the incoming half of a joint configuration, and the leader within it."""
     members, leader = shard.members, shard.leader
 
@@ -356,5 +356,5 @@ def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]
         return view.apart(incoming + outgoing)[:factor]
     kept = [node for node in incoming if node == leader]
     for candidates in (view.sight.alive.intersection(incoming), incoming):
-        kept += choose(view, kept, candidates, factor - len(kept), held, incoming)
+        kept += choose(view, kept, candidates, factor - len(kept), node_bytes, incoming)
     return kept

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.leaders import Transfer, transfers_of
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
-from shardforge.cluster.rebalance import Balance, byte_moves, movable, spread_moves, will_hold
+from shardforge.cluster.rebalance import Balance, byte_moves, movable, projected_bytes, spread_moves
 from shardforge.cluster.work import clearing_moves, lone_shard, placed_by_work, work_moves
 from shardforge.ids import NodeId, ShardId
 
@@ -31,7 +31,7 @@ REST_SECONDS = 60.0
 A step that balances load is an exception, because load has to be balanced quickly and in several steps. Its cooldown
 only prevents undoing that step.
 """
-WEIGHT_RESTS = 30
+LOAD_MEMORY_COOLDOWNS = 30
 """For this many cooldown periods, a shard that was moved for load counts as at least as loaded as it was then.
 
 Its request rate falls when a replica arrives on its readers' node, but would rise again if that replica left.
@@ -71,10 +71,10 @@ class MoveTracker:
 
         Each starts when a slot is free and its shard's earlier moves have finished.
         """
-        self._rest_seconds = rest_seconds
+        self._cooldown_seconds = rest_seconds
         self._progress: dict[ShardId, _Progress] = {}
         self._touched_at: dict[ShardId, float] = {}
-        self._led_at: dict[ShardId, float] = {}
+        self._leader_changed_at: dict[ShardId, float] = {}
         self.transfers: dict[Transfer, float] = {}
         """The transfers that the reports do not show yet, and when each began."""
         self._arrived: dict[Move, float] = {}
@@ -107,7 +107,7 @@ class MoveTracker:
         self._arrived = {move: at for move, at in self._arrived.items() if move.shard != shard}
         self._given = {transfer: at for transfer, at in self._given.items() if transfer.shard != shard}
 
-    def begin_asked(self, moves_max: int, now: float) -> list[Move]:
+    def begin_requested(self, moves_max: int, now: float) -> list[Move]:
         """Start operator-requested moves while fewer than `moves_max` moves are in progress."""
         begun: list[Move] = []
         for move in list(self.asked):
@@ -123,7 +123,7 @@ class MoveTracker:
 
     def hand_over(self, shard: ShardId, now: float) -> None:
         """Start the leader cooldown of a shard whose new leader was not chosen by the planner."""
-        self._led_at[shard] = now
+        self._leader_changed_at[shard] = now
 
     def settle(self, view: View, shards: Mapping[ShardId, ShardState], now: float) -> None:
         """Retire finished and abandoned moves and transfers, and expire old cooldowns.
@@ -134,10 +134,10 @@ class MoveTracker:
             shard = shards.get(move.shard)
             if shard is not None:
                 self._progress[move.shard] = self._progress[move.shard].after(shard, now)
-            late = now - self._progress[move.shard].copied_at > MOVE_SECONDS
-            if late or (shard is not None and _over(view, shard, move)):
+            is_stalled = now - self._progress[move.shard].copied_at > MOVE_SECONDS
+            if is_stalled or (shard is not None and _over(view, shard, move)):
                 del self.under_way[move.shard], self._progress[move.shard]
-                if move in self._arrived and not late:
+                if move in self._arrived and not is_stalled:
                     self._arrived[move] = now
                 else:
                     self.touch(move.shard, now)
@@ -147,11 +147,11 @@ class MoveTracker:
                 self._given[transfer] = self.transfers.pop(transfer)
             elif now - began > TRANSFER_SECONDS:
                 del self.transfers[transfer]
-        kept: list[dict[Any, float]] = [self._touched_at, self._led_at, self._arrived, self._given]
-        for known in kept:
-            for old in [s for s, at in known.items() if now - at > self._rest_seconds]:
-                del known[old]
-        since = now - WEIGHT_RESTS * self._rest_seconds
+        cooldowns: list[dict[Any, float]] = [self._touched_at, self._leader_changed_at, self._arrived, self._given]
+        for times in cooldowns:
+            for old in [s for s, at in times.items() if now - at > self._cooldown_seconds]:
+                del times[old]
+        since = now - LOAD_MEMORY_COOLDOWNS * self._cooldown_seconds
         self._moved_loads = {shard: moved for shard, moved in self._moved_loads.items() if moved[1] > since}
 
     def recall(self, shards: dict[ShardId, ShardState]) -> None:
@@ -183,9 +183,9 @@ class MoveTracker:
         awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long bulk load
         return not awaited and all(now - self._progress[shard].began_at > QUICK_SECONDS for shard in spreading)
 
-    def resting_leaders(self) -> set[ShardId]:
+    def leaders_in_cooldown(self) -> set[ShardId]:
         """The shards whose leaders are in their cooldown."""
-        return set(self._led_at)
+        return set(self._leader_changed_at)
 
 
 def _over(view: View, shard: ShardState, move: Move) -> bool:
@@ -224,75 +224,75 @@ class Plan(NamedTuple):
 def plan_of(
     view: View,
     shards: Sequence[ShardState],
-    history: MoveTracker,
+    tracker: MoveTracker,
     settings: Settings,
     now: float,
     *,
     balancing: bool = True,
 ) -> Plan:
-    """Plan one round, and record the new moves in `history`. Without `balancing`, plan only repairs.
+    """Plan one round, and record the new moves in `tracker`. Without `balancing`, plan only repairs.
 
     Balancing requires `shards` to contain all shards of the cluster.
     """
     balancing &= settings.balancing
     by_id = {shard.id: shard for shard in shards}
-    history.settle(view, by_id, now)
-    history.recall(by_id)
+    tracker.settle(view, by_id, now)
+    tracker.recall(by_id)
     shards = list(by_id.values())
-    moves = history.begin_asked(settings.moves_max, now)
-    held = will_hold(shards, {}, view.able)
-    goals = _goals(view, shards, history.under_way, held)
-    copying = [s for s in shards if s.id in goals and _copies(view, s, goals[s.id])]
+    moves = tracker.begin_requested(settings.moves_max, now)
+    node_bytes = projected_bytes(shards, {}, view.able)
+    goals = _goals(view, shards, tracker.under_way, node_bytes)
+    copying = [s for s in shards if s.id in goals and _needs_copy(view, s, goals[s.id])]
     copying.sort(key=lambda shard: _urgency(view, shard, goals[shard.id]))
     for shard in copying[settings.moves_max :]:
         del goals[shard.id]
-    room = settings.moves_max - len(copying)
-    if balancing and room > 0 and not history.asked:
-        found = _moves(view, shards, goals, held, history, settings, room, now)
-        history.begin(found, now)
-        goals.update((m.shard, shard_goal(view, by_id[m.shard], held, m)) for m in found)
+    budget = settings.moves_max - len(copying)
+    if balancing and budget > 0 and not tracker.asked:
+        found = _moves(view, shards, goals, node_bytes, tracker, settings, budget, now)
+        tracker.begin(found, now)
+        goals.update((m.shard, shard_goal(view, by_id[m.shard], node_bytes, m)) for m in found)
         moves += found
     transfers = transfers_of(
         view,
         shards,
         goals,
         threshold=settings.balance.threshold,
-        resting=history.resting_leaders(),
-        room=settings.transfers_max if balancing and history.calm(now) else 0,
+        resting=tracker.leaders_in_cooldown(),
+        room=settings.transfers_max if balancing and tracker.calm(now) else 0,
     )
-    pending = {transfer.shard for transfer in history.transfers}
-    history.transfers |= {transfer: now for transfer in transfers if transfer.shard not in pending}
+    pending = {transfer.shard for transfer in tracker.transfers}
+    tracker.transfers |= {transfer: now for transfer in transfers if transfer.shard not in pending}
     return Plan(goals, moves, transfers)
 
 
 def _goals(
     view: View,
     shards: Iterable[ShardState],
-    under_way: Mapping[ShardId, Move],
-    held: dict[NodeId, int],
+    in_progress: Mapping[ShardId, Move],
+    node_bytes: dict[NodeId, int],
 ) -> dict[ShardId, Goal]:
-    """Compute the goals of the misplaced shards. Each goal updates `held`, and so influences the next."""
+    """Compute the goals of the misplaced shards. Each goal updates `node_bytes`, and so influences the next."""
     goals = {}
     for shard in shards:
-        move = under_way.get(shard.id)
+        move = in_progress.get(shard.id)
         if move is None and view.is_fully_placed(shard):
             continue
-        goal = shard_goal(view, shard, held, move)
+        goal = shard_goal(view, shard, node_bytes, move)
         if not goal.voters:
             continue
         present = nodes_of(shard.members)
-        there = present == goal.nodes and voters_of(shard.members) == goal.voters
-        if there and not shard.members.voters_outgoing:
+        at_goal = present == goal.nodes and voters_of(shard.members) == goal.voters
+        if at_goal and not shard.members.voters_outgoing:
             continue
         goals[shard.id] = goal
-        for node in present & held.keys():
-            held[node] -= shard.size_bytes
-        for node in goal.nodes & held.keys():
-            held[node] += shard.size_bytes
+        for node in present & node_bytes.keys():
+            node_bytes[node] -= shard.size_bytes
+        for node in goal.nodes & node_bytes.keys():
+            node_bytes[node] += shard.size_bytes
     return goals
 
 
-def _copies(view: View, shard: ShardState, goal: Goal) -> bool:
+def _needs_copy(view: View, shard: ShardState, goal: Goal) -> bool:
     """Whether reaching the goal requires copying data to a node that responds and has room."""
     missing = goal.nodes - nodes_of(shard.members)
     learning = goal.voters - voters_of(shard.members)
@@ -302,36 +302,36 @@ def _copies(view: View, shard: ShardState, goal: Goal) -> bool:
 def _urgency(view: View, shard: ShardState, goal: Goal) -> tuple[bool, int, int, ShardId]:
     """The sort key for copies: those in progress first, then by fewest live voters, then by smallest size."""
     begun = not goal.voters.isdisjoint(shard.members.learners)
-    living = sum(node in view.ready for node in shard.members.voters)
-    return not begun, living, shard.size_bytes, shard.id
+    live_voters = sum(node in view.ready for node in shard.members.voters)
+    return not begun, live_voters, shard.size_bytes, shard.id
 
 
 def _moves(
     view: View,
     shards: Sequence[ShardState],
     goals: Mapping[ShardId, Goal],
-    held: Mapping[NodeId, int],
-    history: MoveTracker,
+    node_bytes: Mapping[NodeId, int],
+    tracker: MoveTracker,
     settings: Settings,
-    room: int,
+    budget: int,
     now: float,
 ) -> list[Move]:
     """Choose the moves to start, all for the first reason that applies: crowding, a reserved process, load, or size."""
-    free = movable(view, shards, history.resting())
-    if moves := spread_moves(view, free, held, room):
+    candidates = movable(view, shards, tracker.resting())
+    if moves := spread_moves(view, candidates, node_bytes, budget):
         return moves
     balance = settings.balance
     if not settings.transfers_max:
-        return byte_moves(view, free, held, balance, room)
+        return byte_moves(view, candidates, node_bytes, balance, budget)
     if (lone := lone_shard(shards)) is not None:
         shard, controller = lone
         sources = sorted(voters_of(shard.members), key=lambda node: (node == shard.leader, node))
         moves = [Move(shard.id, node, controller) for node in sources if view.suits(shard, node, controller)]
-        return moves[:1] if shard in free and controller in view.ready else []
-    working = placed_by_work(view, history.weighed(shards), balance.small_bytes)
-    moves = clearing_moves(view, working, goals, free, held, room)
-    if moves := moves or work_moves(view, working, goals, {shard.id for shard in free}, balance, room):
-        history.spread(moves, working, now)
+        return moves[:1] if shard in candidates and controller in view.ready else []
+    work_placed = placed_by_work(view, tracker.weighed(shards), balance.small_bytes)
+    moves = clearing_moves(view, work_placed, goals, candidates, node_bytes, budget)
+    if moves := moves or work_moves(view, work_placed, goals, {shard.id for shard in candidates}, balance, budget):
+        tracker.spread(moves, work_placed, now)
         return moves
-    taken = {shard.id for shard in working}
-    return byte_moves(view, [shard for shard in free if shard.id not in taken], held, balance, room)
+    taken = {shard.id for shard in work_placed}
+    return byte_moves(view, [shard for shard in candidates if shard.id not in taken], node_bytes, balance, budget)

@@ -8,7 +8,7 @@ from typing import Final
 PROBATION_ROUNDS: Final = 16
 """The length of the first probation. Each repeated failure doubles it."""
 PROBATION_ROUNDS_MAX: Final = 128
-FORGIVEN_ROUNDS: Final = 256
+RESET_ROUNDS: Final = 256
 """After this many good rounds, the probation length resets."""
 
 
@@ -38,5 +38,5 @@ class Probation:
     def note_good_round(self) -> None:
         """Record a round without a failure."""
         self.worked += 1
-        if self.worked >= FORGIVEN_ROUNDS:
+        if self.worked >= RESET_ROUNDS:
             self.rounds = 0

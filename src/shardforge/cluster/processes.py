@@ -23,7 +23,7 @@ that.
 """
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
-WELL_SECONDS = 60.0
+STABLE_SECONDS = 60.0
 """A process that ran for this long did not fail at startup, so its backoff is reset."""
 
 
@@ -88,7 +88,7 @@ class Restarts:
 
     def pause(self, ran_seconds: float) -> float:
         """Seconds until the next start, after a run of `ran_seconds`."""
-        if ran_seconds >= WELL_SECONDS:
+        if ran_seconds >= STABLE_SECONDS:
             self._pause = 0.0
         pause = self._pause
         self._pause = min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)

@@ -27,7 +27,7 @@ from shardforge.cluster.placement import Move, ShardState, View
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
 
-TARGETS_EACH = 4
+TARGETS_PER_DOMAIN = 4
 """The number of emptiest nodes that are considered as targets in each top-level failure domain."""
 BISECTIONS = 40
 MIB = 1024 * 1024
@@ -45,7 +45,7 @@ class Balance(NamedTuple):
     """A smaller shard is placed by its load (`work.py`)."""
 
 
-def will_hold(
+def projected_bytes(
     shards: Iterable[ShardState], goals: Mapping[ShardId, Goal], nodes: Iterable[NodeId]
 ) -> dict[NodeId, int]:
     """The bytes on each node once every shard has reached its goal. A shard without a goal stays where it is."""
@@ -63,21 +63,21 @@ def worthwhile(gap: float, size: float) -> bool:
     return gap - abs(gap - 2 * size) > size
 
 
-def spread_moves(view: View, shards: Iterable[ShardState], held: Mapping[NodeId, int], room: int) -> list[Move]:
-    """Choose at most `room` moves that reduce crowding, at most one per shard."""
+def spread_moves(view: View, shards: Iterable[ShardState], node_bytes: Mapping[NodeId, int], budget: int) -> list[Move]:
+    """Choose at most `budget` moves that reduce crowding, at most one per shard."""
     moves: list[Move] = []
-    full = dict(held)
+    projected = dict(node_bytes)
     for shard in shards:
-        if len(moves) >= room:
+        if len(moves) >= budget:
             break
         voters = [NodeId(node) for node in shard.members.voters]
         if view.crowding(voters) <= view.best[view.voters_wanted(shard)]:
             continue
-        move = _least_crowded(view, shard, voters, full)
+        move = _least_crowded(view, shard, voters, projected)
         if move is not None:
             moves.append(move)
-            full[move.source] -= shard.size_bytes
-            full[move.target] += shard.size_bytes
+            projected[move.source] -= shard.size_bytes
+            projected[move.target] += shard.size_bytes
     return moves
 
 
@@ -85,12 +85,12 @@ def _least_crowded(view: View, shard: ShardState, voters: Sequence[NodeId], held
     targets = (view.ready if shard.id == META_SHARD else view.carriers) - set(voters)
     best = None
     for source in voters:
-        rest = [node for node in voters if node != source]
-        now = view.crowd(source, rest)
+        other_voters = [node for node in voters if node != source]
+        before = view.crowd(source, other_voters)
         for target in targets:
-            then = view.crowd(target, rest)
-            gain = tuple(a - b for a, b in zip(now, then, strict=True))
-            if then < now and view.allows(shard, source, target):
+            after = view.crowd(target, other_voters)
+            gain = tuple(a - b for a, b in zip(before, after, strict=True))
+            if after < before and view.allows(shard, source, target):
                 leads = source == shard.leader
                 key = tuple(-g for g in gain), leads, held[target], -held[source], target, source
                 best = key if best is None else min(best, key)
@@ -100,24 +100,24 @@ def _least_crowded(view: View, shard: ShardState, voters: Sequence[NodeId], held
 def byte_moves(
     view: View,
     shards: Iterable[ShardState],
-    held: Mapping[NodeId, int],
+    node_bytes: Mapping[NodeId, int],
     balance: Balance,
-    room: int,
+    budget: int,
 ) -> list[Move]:
-    """Choose at most `room` moves that balance the bytes on the nodes, at most one per shard."""
-    if len(view.carriers) <= view.factor or room <= 0:
+    """Choose at most `budget` moves that balance the bytes on the nodes, at most one per shard."""
+    if len(view.carriers) <= view.factor or budget <= 0:
         return []
-    scales = _Scales(view, shards, held, balance)
+    balancer = _Scales(view, shards, node_bytes, balance)
     moves: list[Move] = []
-    while len(moves) < room:
-        move = scales.next_move() or scales.next_move_for_machines()
+    while len(moves) < budget:
+        move = balancer.next_move() or balancer.next_move_for_machines()
         if move is None:
             break
         moves.append(move)
     return moves
 
 
-def due_shares(view: View) -> dict[NodeId, float]:
+def fair_shares(view: View) -> dict[NodeId, float]:
     """Each node's fair fraction of all bytes: equal for all, as far as spreading replicas over zones allows.
 
     Each top-level failure domain holds `level` or `level + 1` replicas of every shard, but no more than it has nodes.
@@ -153,18 +153,18 @@ class _Scales:
         self._view = view
         self._held = {node: held.get(node, 0) for node in sorted(view.carriers)}
         total = sum(self._held.values())
-        self._due = {node: share * total for node, share in due_shares(view).items()}
+        self._fair_bytes = {node: share * total for node, share in fair_shares(view).items()}
         self._band = max(balance.threshold * total / len(self._held), float(balance.slack_bytes))
-        self._roomy = {node for node in self._held if self._surplus(node) < 0}
+        self._underfull = {node for node in self._held if self._surplus(node) < 0}
         self._machines: dict[NodeId, list[NodeId]] = {}
         for node in self._held:
             self._machines.setdefault(view.machine_of(node), []).append(node)
         self._machine_surplus = {first: sum(map(self._surplus, nodes)) for first, nodes in self._machines.items()}
         self._has_siblings = len(self._machines) < len(self._held)
         self._machine_band = max(balance.threshold * total / len(self._machines), float(balance.slack_bytes))
-        self._known_legal: dict[tuple[ConfState, NodeId, NodeId], bool] = {}
+        self._legal_cache: dict[tuple[ConfState, NodeId, NodeId], bool] = {}
         self._shards: dict[NodeId, list[ShardState]] | None = None
-        self._given = [shard for shard in shards if shard.id != META_SHARD and shard.size_bytes]
+        self._candidates = [shard for shard in shards if shard.id != META_SHARD and shard.size_bytes]
 
     def next_move(self) -> Move | None:
         """Choose the next move, and update the totals as if it had finished."""
@@ -176,10 +176,10 @@ class _Scales:
         for source in reversed(nodes):
             surplus = self._surplus(source)
             for target in targets:
-                lack = -self._surplus(target)
-                if surplus + lack <= band or (surplus <= band and lack <= band):
+                deficit = -self._surplus(target)
+                if surplus + deficit <= band or (surplus <= band and deficit <= band):
                     break
-                shard = self._fitting(source, target)
+                shard = self._best_shard(source, target)
                 if shard is not None:
                     return self._make(shard, source, target)
         return None
@@ -192,7 +192,7 @@ class _Scales:
         machines = sorted(surplus, key=lambda first: (surplus[first], first))
         targets = [first for first in machines if not self._view.roomless.issuperset(self._machines[first])]
         for source in reversed(machines):
-            for target in targets[: TARGETS_EACH * self._view.factor]:
+            for target in targets[: TARGETS_PER_DOMAIN * self._view.factor]:
                 gap = surplus[source] - surplus[target]
                 if gap <= band or max(surplus[source], -surplus[target]) <= band:
                     break
@@ -202,30 +202,30 @@ class _Scales:
 
     def _fitting_machines(self, source: NodeId, target: NodeId, gap: float) -> tuple[ShardState, NodeId, NodeId] | None:
         """Find the shard whose move best balances two machines, its process, and the emptiest eligible target."""
-        held = [(shard, node) for node in self._machines[source] for shard in self._shards_on(node)]
-        reliefs = [(self._relief(source, target, shard.size_bytes), shard, node) for shard, node in held]
-        takers = sorted(self._machines[target], key=lambda node: (self._surplus(node), node))
-        for relief, shard, giver in sorted(reliefs, key=lambda one: (-one[0], one[1].size_bytes, one[1].id)):
+        replicas = [(shard, node) for node in self._machines[source] for shard in self._shards_on(node)]
+        reliefs = [(self._relief(source, target, shard.size_bytes), shard, node) for shard, node in replicas]
+        targets = sorted(self._machines[target], key=lambda node: (self._surplus(node), node))
+        for relief, shard, from_node in sorted(reliefs, key=lambda one: (-one[0], one[1].size_bytes, one[1].id)):
             if relief > 0 and worthwhile(gap, shard.size_bytes):
-                for taker in takers:
-                    if self._legal(shard, giver, taker):
-                        return shard, giver, taker
+                for to_node in targets:
+                    if self._legal(shard, from_node, to_node):
+                        return shard, from_node, to_node
         return None
 
     def _relief(self, source: NodeId, target: NodeId, size: int) -> int:
         """The bytes by which a move brings the machines of two nodes closer to their band."""
-        giver, taker = self._view.machine_of(source), self._view.machine_of(target)
-        if not self._has_siblings or giver == taker:
+        from_node, to_node = self._view.machine_of(source), self._view.machine_of(target)
+        if not self._has_siblings or from_node == to_node:
             return 0
-        gives, gets = self._machine_surplus[giver], self._machine_surplus[taker]
+        source_surplus, target_surplus = self._machine_surplus[from_node], self._machine_surplus[to_node]
 
         def outside(*surpluses: float) -> float:
             return sum(max(0.0, abs(surplus) - self._machine_band) for surplus in surpluses)
 
-        return round(outside(gives, gets) - outside(gives - size, gets + size))
+        return round(outside(source_surplus, target_surplus) - outside(source_surplus - size, target_surplus + size))
 
     def _surplus(self, node: NodeId) -> float:
-        return self._held[node] - self._due[node]
+        return self._held[node] - self._fair_bytes[node]
 
     def _emptiest(self, nodes: Sequence[NodeId]) -> list[NodeId]:
         counts: dict[str, int] = {}
@@ -233,11 +233,11 @@ class _Scales:
         for node in nodes:
             widest = next(iter(self._view.places[node]), "")
             counts[widest] = counts.get(widest, 0) + 1
-            if counts[widest] <= TARGETS_EACH:
+            if counts[widest] <= TARGETS_PER_DOMAIN:
                 chosen.append(node)
         return chosen
 
-    def _fitting(self, source: NodeId, target: NodeId) -> ShardState | None:
+    def _best_shard(self, source: NodeId, target: NodeId) -> ShardState | None:
         """Find the best shard to move: the largest one that does not overshoot, or else the smallest."""
         surplus = self._surplus(source)
         gap = surplus - self._surplus(target)
@@ -247,10 +247,10 @@ class _Scales:
             size = shard.size_bytes
             # Give every shard one voter on an underfull node before any gets a second, so that leaders can move there
             # too.
-            roomy = len(self._roomy.intersection(shard.members.voters))
+            underfull_voters = len(self._underfull.intersection(shard.members.voters))
             # Moving a leader's replica changes the shard's leader, so prefer the least load per byte.
             load = shard.load / size if shard.leader == source else 0.0
-            return size > limit, roomy, load, size if size > limit else -size, shard.id
+            return size > limit, underfull_voters, load, size if size > limit else -size, shard.id
 
         for shard in sorted(self._shards_on(source), key=preference):
             useful = worthwhile(gap, shard.size_bytes)
@@ -261,21 +261,21 @@ class _Scales:
 
     def _in_band(self, source: NodeId, target: NodeId, size: int) -> bool:
         """Whether moving `size` bytes pushes neither node out of the band."""
-        gives, gets = self._surplus(source), self._surplus(target)
-        empties = gives - size < -self._band <= gives
-        overfills = gets + size > self._band >= gets
+        source_surplus, target_surplus = self._surplus(source), self._surplus(target)
+        empties = source_surplus - size < -self._band <= source_surplus
+        overfills = target_surplus + size > self._band >= target_surplus
         return not (empties or overfills)
 
     def _legal(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
         key = shard.members, source, target
-        if key not in self._known_legal:
-            self._known_legal[key] = self._view.suits(shard, source, target)
-        return self._known_legal[key]
+        if key not in self._legal_cache:
+            self._legal_cache[key] = self._view.suits(shard, source, target)
+        return self._legal_cache[key]
 
     def _shards_on(self, node: NodeId) -> list[ShardState]:
         if self._shards is None:
             self._shards = {}
-            for shard in self._given:
+            for shard in self._candidates:
                 for voter in shard.members.voters:
                     self._shards.setdefault(NodeId(voter), []).append(shard)
         return self._shards.get(node, [])

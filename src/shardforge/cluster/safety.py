@@ -32,8 +32,8 @@ class Outlook:
 
     def why_not_caught_up(self, machine: NodeId) -> str:
         """Why the cluster cannot rely on the machine yet if another one fails. Machines that are down are ignored."""
-        if doubt := self._doubt(machine):
-            return doubt
+        if reason := self._why_incomplete(machine):
+            return reason
         if machine not in self._nodes:
             return f"node {machine} is not a member of the cluster"
         for number, node in self._nodes.items():
@@ -42,7 +42,7 @@ class Outlook:
         own = self._processes(machine)
         for shard in self._shards:
             voters = _voters(shard)
-            if shard["leader"] is None and 2 * sum(map(self._answers, voters)) <= len(voters):
+            if shard["leader"] is None and 2 * sum(map(self._is_alive, voters)) <= len(voters):
                 continue  # the shard waits for other machines, and this one must keep serving the rest
             for voter in sorted(own & voters):
                 if fault := self._fault(shard, voter):
@@ -54,13 +54,13 @@ class Outlook:
 
     def why_needed(self, machine: NodeId, stopping: Collection[NodeId]) -> str:
         """Why the machine should not stop now. The machines in `stopping` may stop at any time."""
-        if (doubt := self._doubt(machine)) and not self._is_done_without(machine):
-            return doubt
+        if (reason := self._why_incomplete(machine)) and not self._is_complete_without(machine):
+            return reason
         own = self._processes(machine)
         if all(own.isdisjoint(_voters(shard)) for shard in self._shards):
             return ""
         # Ignore problems that this machine has too. If all disks are full, one machine has to stop first.
-        shared = {trouble for node in own for trouble in self._troubles(node)}
+        shared = {trouble for node in own for trouble in self._node_problems(node)}
         for shard in self._shards:
             others = _voters(shard) - own
             for source, target in self._cuts:
@@ -69,7 +69,7 @@ class Outlook:
             for voter in sorted(others):
                 if fault := self._fault(shard, voter):
                     return fault
-                if troubles := self._troubles(voter) - shared:
+                if troubles := self._node_problems(voter) - shared:
                     return f"node {voter} {min(troubles)}"
                 if self._nodes[voter]["machine"] in stopping:
                     return f"node {voter} is about to stop"
@@ -79,28 +79,28 @@ class Outlook:
                 return f"shard {shard['id']} has no majority without this node"
         return ""
 
-    def _doubt(self, machine: NodeId) -> str:
+    def _why_incomplete(self, machine: NodeId) -> str:
         """Why the documents may be missing some of the machine's shards."""
         if not self._is_known:
             return "no node leads the cluster at present"
-        unheard = machine in self._nodes and not self._answers(machine)
+        unheard = machine in self._nodes and not self._is_alive(machine)
         return f"the controller has not heard from node {machine} yet" if unheard else ""
 
-    def _is_done_without(self, machine: NodeId) -> bool:
+    def _is_complete_without(self, machine: NodeId) -> bool:
         """Whether the status is complete although a cut link has excluded the machine from serving.
 
         It is complete if every shard has a reachable leader, because the leaders report the voters.
         """
         excluded = self._is_known and machine in self._nodes and bool(self._nodes[machine]["excluded"])
-        return excluded and all(shard["leader"] and self._answers(shard["leader"]) for shard in self._shards)
+        return excluded and all(shard["leader"] and self._is_alive(shard["leader"]) for shard in self._shards)
 
     def _processes(self, machine: NodeId) -> set[int]:
         return {number for number, node in self._nodes.items() if node["machine"] == machine}
 
-    def _answers(self, node: int) -> bool:
+    def _is_alive(self, node: int) -> bool:
         return node in self._nodes and bool(self._nodes[node]["alive"])
 
-    def _troubles(self, node: int) -> set[str]:
+    def _node_problems(self, node: int) -> set[str]:
         """The problems that a node can have even though it responds and its replicas keep up."""
         found = self._nodes[node]
         signs = {
@@ -108,14 +108,14 @@ class Outlook:
             "is sick": found["sick"],
             "has a full disk": found["disk"] == "full",
         }
-        return {words for words, holds in signs.items() if holds}
+        return {description for description, applies in signs.items() if applies}
 
     def _lacks_voters(self, shard: Mapping[str, Any]) -> bool:
         return len(self._staying.intersection(shard["voters"])) < self._wanted
 
     def _fault(self, shard: Mapping[str, Any], voter: int) -> str:
         """Why the shard cannot rely on one of its voters."""
-        if not self._answers(voter):
+        if not self._is_alive(voter):
             return f"node {voter} does not answer"
         if problem := shard["problems"].get(str(voter)):
             return f"shard {shard['id']}, node {voter}: {problem}"

@@ -16,14 +16,14 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.cluster.probation import Probation
-from shardforge.cluster.vitals import Vitals, Weights, of_majority
+from shardforge.cluster.vitals import Vitals, Weights, majority_value
 from shardforge.ids import NodeId
 
 WORSE: Final = 4
 """A measurement is an outlier if it exceeds the majority's by more than this factor."""
 CONFIRMING_ROUNDS: Final = 3
 """The rounds for which a symptom must persist. If all nodes slow down at once, their vitals arrive within this time."""
-LAGS: Final = 5
+LAG_MULTIPLE: Final = 5
 """A sync or a probe waits for an event loop about this many times, so this multiple of the lag is tolerated."""
 SYNC_MS: Final = 100
 PAUSE_MS: Final = 8
@@ -43,7 +43,7 @@ class Cause(enum.StrEnum):
     DELAY = "delay"
 
 
-_WORDS: Final = {
+_DESCRIPTIONS: Final = {
     Cause.DISK: "its disk takes {} ms for a sync",
     Cause.PAUSES: "its process stalls so often that messages wait for {} ms",
     Cause.PROCESSOR: "it waits for a core for {} ms of each second",
@@ -70,7 +70,7 @@ class Symptom(msgspec.Struct, frozen=True, array_like=True):
         """The cause as a clause."""
         if self.is_over:
             return "it has recovered, and has to stay healthy for a while"
-        return _WORDS[self.cause].format(self.milliseconds)
+        return _DESCRIPTIONS[self.cause].format(self.milliseconds)
 
 
 class Condition(NamedTuple):
@@ -80,12 +80,12 @@ class Condition(NamedTuple):
     symptom: Symptom | None = None
 
 
-def usual_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vitals | None:
+def majority_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vitals | None:
     """For each measurement, the level that a majority does not exceed. None unless a majority is running."""
     rows = {node: msgspec.structs.astuple(one.vitals) for node, one in conditions.items()}
     levels = []
-    for place in range(len(Vitals.__struct_fields__)):
-        level = of_majority({node: row[place] for node, row in rows.items()}, weights)
+    for index in range(len(Vitals.__struct_fields__)):
+        level = majority_value({node: row[index] for node, row in rows.items()}, weights)
         if level is None:
             return None
         levels.append(round(level))
@@ -97,7 +97,7 @@ def symptom_of(own: Vitals, usual: Vitals) -> Symptom | None:
 
     Slowness that is caused by the node's own workload is not a symptom.
     """
-    if _stands_out(own.sync, usual.sync, SYNC_MS + LAGS * own.lag):
+    if _stands_out(own.sync, usual.sync, SYNC_MS + LAG_MULTIPLE * own.lag):
         return Symptom(Cause.DISK, own.sync)
     if _stands_out(own.pause, usual.pause, PAUSE_MS):
         return Symptom(Cause.PAUSES, own.pause)
@@ -113,8 +113,8 @@ def _stands_out(own: int, usual: int, harmless: int) -> bool:
     return own > harmless and own > WORSE * usual
 
 
-def _has_slow_links(own: Vitals, usual: Vitals, harmless: int) -> bool:
-    return _stands_out(own.round_trip, usual.round_trip, harmless + LAGS * max(own.lag, usual.lag))
+def _has_slow_links(own: Vitals, usual: Vitals, limit: int) -> bool:
+    return _stands_out(own.round_trip, usual.round_trip, limit + LAG_MULTIPLE * max(own.lag, usual.lag))
 
 
 class Diagnosis:
@@ -160,7 +160,7 @@ def sick_nodes(
 
 def badly_linked(conditions: Mapping[NodeId, Condition], weights: Weights) -> frozenset[NodeId]:
     """The nodes that are the likely cause when one of their links is cut, because their other links are also poor."""
-    usual = usual_vitals(conditions, weights)
+    usual = majority_vitals(conditions, weights)
     return frozenset(
         node
         for node, (vitals, symptom) in conditions.items()

@@ -17,9 +17,9 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-_HASHED = 3
+_HASH_PREFIX_BYTES = 3
 """The length of a `g/` key up to the end of the hash (see `keys`)."""
-_TABLE = 5
+_TABLE_PREFIX_BYTES = 5
 """The length of an `r/` key up to the end of the table number."""
 NEAR = 0.25
 """How far an otherwise preferable boundary may be from the middle, as a fraction of all bytes."""
@@ -38,12 +38,12 @@ class Candidate(NamedTuple):
     @property
     def keeps_together(self) -> bool:
         """Whether the boundary keeps the rows of every shard key on one side."""
-        return not self.at.startswith(b"g") or len(self.at) <= _HASHED
+        return not self.at.startswith(b"g") or len(self.at) <= _HASH_PREFIX_BYTES
 
     @property
     def is_between_tables(self) -> bool:
         """Whether the boundary is at the start of a range-sharded table."""
-        return self.at.startswith(b"r") and len(self.at) <= _TABLE
+        return self.at.startswith(b"r") and len(self.at) <= _TABLE_PREFIX_BYTES
 
 
 def boundary(below: bytes, above: bytes) -> bytes:
@@ -78,8 +78,8 @@ class Survey:
         self.total += size
 
     def _consider(self, below: bytes, above: bytes) -> None:
-        whole = _TABLE if above.startswith(b"r") else _HASHED
-        together = above[:whole] != below[:whole]
+        prefix_bytes = _TABLE_PREFIX_BYTES if above.startswith(b"r") else _HASH_PREFIX_BYTES
+        together = above[:prefix_bytes] != below[:prefix_bytes]
         if self.total >= self._due or (together and self.total >= self._together_due):
             self.candidates.append(Candidate(boundary(below, above), self.total))
             self._due = self.total + self._step
@@ -98,8 +98,8 @@ def near_middle(candidates: Sequence[Candidate], total: int, start: bytes, end: 
 
 def choose(candidates: Sequence[Candidate], total: int, start: bytes, end: bytes) -> bytes | None:
     """The most balanced boundary inside (start, end). None if there is none, as in a shard with a single key."""
-    among = near_middle(candidates, total, start, end) or [one for one in candidates if start < one.at < end]
-    best = min(among, key=lambda candidate: (abs(candidate.below - total / 2), candidate.at), default=None)
+    eligible = near_middle(candidates, total, start, end) or [one for one in candidates if start < one.at < end]
+    best = min(eligible, key=lambda candidate: (abs(candidate.below - total / 2), candidate.at), default=None)
     return None if best is None else best.at
 
 

@@ -17,13 +17,13 @@ from msgspec.structs import asdict
 
 from shardforge.cluster.events import Event
 from shardforge.cluster.health import DAMAGED, QUARANTINED
-from shardforge.cluster.links import Link, in_words
+from shardforge.cluster.links import Link, describe_faults
 from shardforge.cluster.members import ACTIVE, DRAINING, Member, machine_count, odd
 from shardforge.cluster.sickness import Symptom
 from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
-from shardforge.shard.oracle.clocks import is_far, offset_in_words
+from shardforge.shard.oracle.clocks import format_offset, is_far
 from shardforge.shard.state.descriptor import Span
 from shardforge.storage.space import Space
 from shardforge.telemetry.jobs import JobStatus
@@ -127,7 +127,7 @@ def document(
         "events": [{"at_us": event.at_us, "node": event.node, "event": event.text} for event in events],
         "backups": backups,
     }
-    health, summary = _verdict(found, staying, in_words(links))
+    health, summary = _health_summary(found, staying, describe_faults(links))
     return found | {"health": health, "summary": summary}
 
 
@@ -136,41 +136,41 @@ def copies_wanted(factor: int, machines: int, machines_ever: int) -> int:
     return odd(min(factor, max(machines, machines_ever)))
 
 
-def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tuple[str, str]:
+def _health_summary(status: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tuple[str, str]:
     """Return the cluster's health as one word and as one sentence."""
-    nodes, shards, wanted = found["nodes"], len(found["shards"]), found["copies_wanted"]
+    nodes, shards, copies_target = status["nodes"], len(status["shards"]), status["copies_wanted"]
     faults = [*cuts[:CUTS_NAMED], *([f"so are {len(cuts) - CUTS_NAMED} more"] if cuts[CUTS_NAMED:] else [])]
     if excluded := [node["id"] for node in nodes if node["excluded"]]:
         faults.append(f"{_named(excluded)} {'serves' if len(excluded) == 1 else 'serve'} no clients")
-    if found["read_only"]:
+    if status["read_only"]:
         return UNAVAILABLE, f"The cluster is unavailable: {', and '.join(['this node reaches no majority', *faults])}."
     if silent := [node["id"] for node in nodes if not node["alive"]]:
         faults.append(f"{_named(silent)} {'does' if len(silent) == 1 else 'do'} not answer")
     faults += [f"node {node['id']} is sick ({node['sick']}: {node['sickness']})" for node in nodes if node["sick"]]
     failing = sorted((job["name"], node["id"]) for node in nodes for job in node["jobs"] or () if job["failing"])
-    for name, places in groupby(failing, itemgetter(0)):
-        faults.append(f'the job "{name}" keeps failing at {_named([node for _, node in places])}')
+    for name, entries in groupby(failing, itemgetter(0)):
+        faults.append(f'the job "{name}" keeps failing at {_named([node for _, node in entries])}')
     if full := [node["id"] for node in nodes if node["alive"] and node["disk"] == "full"]:
         faults.append(f"the disk is full at {_named(full)}")
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
-    faults += [f"the clock of node {node} is {offset_in_words(offset)}" for node, offset in wrong_clocks.items()]
-    faults += _blocked_drains(nodes, found["shards"])
-    if found["backups"] is not None and found["backups"]["state"] == "failing":
+    faults += [f"the clock of node {node} is {format_offset(offset)}" for node, offset in wrong_clocks.items()]
+    faults += _blocked_drains(nodes, status["shards"])
+    if status["backups"] is not None and status["backups"]["state"] == "failing":
         faults.append("the scheduled backups fail")
-    if found["unavailable_shards"]:
-        quarantined = [shard["id"] for shard in found["shards"] if shard["quarantined"]]
+    if status["unavailable_shards"]:
+        quarantined = [shard["id"] for shard in status["shards"] if shard["quarantined"]]
         faults += [f"shard {shard} is quarantined, because its rows may be wrong" for shard in quarantined]
-        if count := found["unavailable_shards"] - len(quarantined):
+        if count := status["unavailable_shards"] - len(quarantined):
             faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} no leader")
         return UNAVAILABLE, f"The cluster is unavailable in part: {', and '.join(faults)}."
-    if count := found["under_replicated_shards"]:
-        remedy = ". Add a node, or lower replication.factor" if machines < wanted else ""
-        lack = f"fewer than {wanted} working copies" if wanted > 1 else "a replica that does not work"
+    if count := status["under_replicated_shards"]:
+        remedy = ". Add a node, or lower replication.factor" if machines < copies_target else ""
+        lack = f"fewer than {copies_target} working copies" if copies_target > 1 else "a replica that does not work"
         faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} {lack}{remedy}")
     if faults:
         return DEGRADED, f"The cluster is degraded: {', and '.join(faults)}."
     who = "its node answers" if len(nodes) == 1 else f"all {len(nodes)} nodes answer"
-    copies = "one copy" if wanted == 1 else f"{wanted} copies"
+    copies = "one copy" if copies_target == 1 else f"{copies_target} copies"
     return HEALTHY, f"The cluster is healthy: {who}, and every shard has {copies}."
 
 
@@ -224,9 +224,9 @@ def _node(node: NodeStatus) -> dict[str, Any]:
 
 def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[str, Any]:
     voters = [NodeId(node) for node in shard.members.voters]
-    living = [node for node in voters if node in alive]
+    live_voters = [node for node in voters if node in alive]
     quarantined = shard.leader is not None and shard.problems.get(shard.leader, "").startswith(QUARANTINED)
-    available = shard.leader is not None and len(living) * 2 > len(voters) and not quarantined
+    available = shard.leader is not None and len(live_voters) * 2 > len(voters) and not quarantined
     broken = shard.problems.keys() & alive
     lags = {node: max(0, shard.last - index) for node, index in shard.match.items()}
     return {
@@ -245,7 +245,7 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
         "load": round(shard.load, 1),
         "available": available,
         "quarantined": quarantined,
-        "replicated": available and len(living) >= wanted and not shard.members.voters_outgoing and not broken,
+        "replicated": available and len(live_voters) >= wanted and not shard.members.voters_outgoing and not broken,
         "problems": {str(node): problem for node, problem in sorted(shard.problems.items())},
     }
 

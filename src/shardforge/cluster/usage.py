@@ -57,10 +57,10 @@ class Usage:
         self, processes: Mapping[NodeId, ProcessUse], shards: Mapping[ShardId, ShardUse | None], now: float
     ) -> None:
         """Add the latest measurements. A shard without one keeps its averages."""
-        pull, self._now = 1 - math.exp((self._now - now) / SMOOTHING_SECONDS), now
+        alpha, self._now = 1 - math.exp((self._now - now) / SMOOTHING_SECONDS), now
 
         def smooth(old: float, new: float) -> float:
-            return old + pull * (new - old)
+            return old + alpha * (new - old)
 
         self.processes = {
             node: ProcessUse(*map(smooth, self.processes.get(node, ProcessUse()), use))

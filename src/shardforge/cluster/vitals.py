@@ -26,7 +26,7 @@ QUICKEST_ROUNDS: Final = 3
 
 It is short, so that by the time a slowdown is detected, the window has no sample from before the slowdown.
 """
-MS_A_READ_BYTE: Final = 10 / 4096
+MS_PER_READ_BYTE: Final = 10 / 4096
 """The time allowed per byte read. Even a healthy disk may have to seek for each page."""
 SILENT_ROUNDS: Final = 3
 """After this many rounds without a response, a link's round-trip times are stale."""
@@ -76,7 +76,7 @@ class Nap(NamedTuple):
         """The part of the delay that no work explains."""
         # Another thread may hold the GIL, and is assumed to wait for a core as much as this one does.
         others = max(0.0, self.work - self.ran) * (1 + self.waited / max(self.ran, 1.0))
-        return max(0.0, self.late - self.ran - self.waited - others - self.read * MS_A_READ_BYTE)
+        return max(0.0, self.late - self.ran - self.waited - others - self.read * MS_PER_READ_BYTE)
 
 
 class Series:
@@ -117,14 +117,14 @@ class Chart:
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
-        self._naps: list[Nap] = []
+        self._sleeps: list[Nap] = []
         self._links: dict[NodeId, _Link] = {}
         self._sync, self._lag, self._work, self._core_wait = Series(), Series(), Series(), Series()
         self._pause = Series(PAUSE_ROUNDS)
 
-    def note_nap(self, nap: Nap) -> None:
+    def record_sleep(self, nap: Nap) -> None:
         """Record a sleep of the event loop."""
-        self._naps.append(nap)
+        self._sleeps.append(nap)
 
     def note_trip(self, node: NodeId, taken: float) -> None:
         """Record the round-trip time of a probe."""
@@ -134,20 +134,20 @@ class Chart:
 
     def end_round(self, longest_sync: float, others: Collection[NodeId]) -> None:
         """Turn this round's measurements into samples."""
-        naps, self._naps = self._naps, []
-        whole = max(1.0, sum(nap.asked + nap.late for nap in naps))
+        naps, self._sleeps = self._sleeps, []
+        elapsed = max(1.0, sum(nap.asked + nap.late for nap in naps))
         self._sync.figures.append(longest_sync)
-        self._lag.figures.append(sum(_waiting(nap.asked, nap.late) for nap in naps) / whole)
-        self._pause.figures.append(sum(_waiting(nap.asked, nap.paused) for nap in naps) / whole)
-        self._work.figures.append(1000 * sum(nap.work for nap in naps) / whole)
-        self._core_wait.figures.append(1000 * sum(nap.waited for nap in naps) / whole)
+        self._lag.figures.append(sum(_waiting(nap.asked, nap.late) for nap in naps) / elapsed)
+        self._pause.figures.append(sum(_waiting(nap.asked, nap.paused) for nap in naps) / elapsed)
+        self._work.figures.append(1000 * sum(nap.work for nap in naps) / elapsed)
+        self._core_wait.figures.append(1000 * sum(nap.waited for nap in naps) / elapsed)
         self._links = {node: link for node, link in self._links.items() if node in others}
         for link in self._links.values():
             link.end_round()
 
     def vitals(self, weights: Weights) -> Vitals:
         """The vitals as of the last round."""
-        links = self._answering()
+        links = self._responsive_links()
         return Vitals(
             self._sync.level,
             round(sum(self._lag.figures) / ROUNDS),
@@ -160,27 +160,27 @@ class Chart:
 
     def round_trips(self) -> dict[NodeId, float]:
         """The recent round-trip time to each responsive node."""
-        return {node: link.means.recent for node, link in self._answering().items()}
+        return {node: link.means.recent for node, link in self._responsive_links().items()}
 
     def slowest_trip(self) -> float:
         """The worst sample of any responsive link."""
-        return max((max(link.means.figures) for link in self._answering().values()), default=0.0)
+        return max((max(link.means.figures) for link in self._responsive_links().values()), default=0.0)
 
     def to_majority(self, trips: Mapping[NodeId, float], weights: Weights) -> int:
         """The round-trip time within which this node reaches a majority, or else all responsive nodes."""
-        found = of_majority({**trips, self._node: 0.0}, weights)
+        found = majority_value({**trips, self._node: 0.0}, weights)
         return round(max(trips.values(), default=0.0) if found is None else found)
 
-    def _answering(self) -> dict[NodeId, _Link]:
+    def _responsive_links(self) -> dict[NodeId, _Link]:
         return {node: link for node, link in self._links.items() if link.silent_rounds < SILENT_ROUNDS}
 
 
-def _waiting(asked: float, late: float) -> float:
+def _waiting(requested: float, late: float) -> float:
     """The total wait of messages that arrive once per millisecond, during the sleep and during the delay after it."""
-    return asked * late + late * late / 2
+    return requested * late + late * late / 2
 
 
-def of_majority(values: Mapping[NodeId, float], weights: Weights) -> float | None:
+def majority_value(values: Mapping[NodeId, float], weights: Weights) -> float | None:
     """The smallest value that a majority does not exceed, or None if no majority has a value."""
     missing = sum(weights.values()) // 2
     for node in sorted(values.keys() & weights.keys(), key=values.__getitem__):

@@ -25,7 +25,7 @@ IDLE_LOAD = 20.0
 """The weight of an idle shard, in requests per second. Background work stays below it, and so causes no moves."""
 CONTROLLER_SHARE = 0.02
 """The controller's own load, as a fraction of the load of all leaders."""
-DUES_MAX = 4 / 3
+FAIR_SHARE_MAX = 4 / 3
 """A shard is split for load only if it has more than this multiple of one process's fair share of all requests.
 
 Each half then has roughly one fair share, so each process gets about one busy shard. More shards would only cost more
@@ -78,7 +78,7 @@ def _final_voters(shard: ShardState, goals: Mapping[ShardId, Goal]) -> frozenset
     return goals[shard.id].voters if shard.id in goals else frozenset(voters_of(shard.members))
 
 
-def _voted_for(view: View, shards: Sequence[ShardState], goals: Mapping[ShardId, Goal]) -> dict[NodeId, float]:
+def _voter_weights(view: View, shards: Sequence[ShardState], goals: Mapping[ShardId, Goal]) -> dict[NodeId, float]:
     """The total weight of each carrier's voting replicas, after all changes in progress have finished."""
     weight, work = weights(shards), dict.fromkeys(sorted(view.carriers), 0.0)
     for shard in shards:
@@ -92,37 +92,37 @@ def _voted_for(view: View, shards: Sequence[ShardState], goals: Mapping[ShardId,
 
 def clearing_moves(
     view: View,
-    working: Sequence[ShardState],
+    work_placed: Sequence[ShardState],
     goals: Mapping[ShardId, Goal],
     free: Sequence[ShardState],
     held: Mapping[NodeId, int],
-    room: int,
+    budget: int,
 ) -> list[Move]:
-    """Choose at most `room` moves of `free` shards off reserved processes, within each machine, heaviest first.
+    """Choose at most `budget` moves of `free` shards off reserved processes, within each machine, heaviest first.
 
-    A shard in `working` goes to the process with the least load, and any other to the one with the fewest bytes. The
-    leader's replica moves last, so that the leadership is transferred only once.
+    A shard in `work_placed` goes to the process with the least load, and any other to the one with the fewest bytes.
+    The leader's replica moves last, so that the leadership is transferred only once.
     """
     if not view.reserved:
         return []
-    weight, work, full = weights(working), _voted_for(view, working, goals), dict(held)
+    weight, work, node_bytes = weights(work_placed), _voter_weights(view, work_placed, goals), dict(held)
     moves: list[Move] = []
     for shard in sorted(free, key=lambda shard: (-shard.load, shard.id)):
-        if len(moves) >= room:
+        if len(moves) >= budget:
             break
         sources = [] if shard.id == META_SHARD else sorted(view.reserved & voters_of(shard.members))
-        burden = work if shard.id in weight else full
-        ways = [
-            (source == shard.leader, source, burden[target], target)
+        cost = work if shard.id in weight else node_bytes
+        options = [
+            (source == shard.leader, source, cost[target], target)
             for source in sources
             for target in view.carriers
             if view.machine_of(target) == source and view.suits(shard, source, target)
         ]
-        if ways:
-            _, source, _, target = min(ways)
+        if options:
+            _, source, _, target = min(options)
             moves.append(Move(shard.id, source, target))
             work[target] += weight.get(shard.id, 0.0)
-            full[target] += shard.size_bytes
+            node_bytes[target] += shard.size_bytes
     return moves
 
 
@@ -132,14 +132,14 @@ def work_moves(
     goals: Mapping[ShardId, Goal],
     free: Collection[ShardId],
     balance: Balance,
-    room: int,
+    budget: int,
 ) -> list[Move]:
-    """Choose at most `room` moves of `free` shards that balance the total weight of each node's voting replicas.
+    """Choose at most `budget` moves of `free` shards that balance the total weight of each node's voting replicas.
 
     A node can lead only the shards in which it votes, so this is what allows the leaders to be balanced.
     """
     weight = weights(shards)
-    work = _voted_for(view, shards, goals)
+    work = _voter_weights(view, shards, goals)
     offers: dict[NodeId, list[ShardState]] = {node: [] for node in work}
     for shard in sorted(shards, key=lambda shard: (-weight[shard.id], shard.id)):
         if shard.id != META_SHARD and shard.id in free:
@@ -147,14 +147,14 @@ def work_moves(
                 if not stays_with_user(view, shard, node):
                     offers[node].append(shard)
     band = balance.threshold * sum(work.values()) / max(1, len(work))
-    own = {shard.leader: weight[META_SHARD] * view.factor for shard in shards if shard.id == META_SHARD}
+    controller_weight = {shard.leader: weight[META_SHARD] * view.factor for shard in shards if shard.id == META_SHARD}
     moves: dict[ShardId, Move] = {}
 
     def is_useful(shard: ShardState, source: NodeId, gap: float) -> bool:
         # Ignore the controller's own load when moving a large shard, because size balancing would undo that move. A
         # leader transfer relieves the controller instead.
         if shard.size_bytes >= balance.small_bytes and len(shard.members.voters) > 1:
-            gap -= own.get(source, 0.0)
+            gap -= controller_weight.get(source, 0.0)
         return shard.id not in moves and gap > band and worthwhile(gap, weight[shard.id])
 
     def best() -> Move | None:
@@ -170,7 +170,7 @@ def work_moves(
                         return Move(shard.id, source, target)
         return None
 
-    while len(moves) < room and (move := best()) is not None:
+    while len(moves) < budget and (move := best()) is not None:
         moves[move.shard] = move
         work[move.source] -= weight[move.shard]
         work[move.target] += weight[move.shard]
@@ -185,7 +185,7 @@ def stays_with_user(view: View, shard: ShardState, node: NodeId) -> bool:
 def fair_load(view: View, shards: Sequence[ShardState], load_max: float) -> float:
     """The request rate above which a shard carries too large a share of the cluster's load."""
     total = sum(shard.load for shard in shards if shard.id != META_SHARD)
-    return max(min(LOAD_MIN, load_max), DUES_MAX * total / max(1, len(view.carriers)))
+    return max(min(LOAD_MIN, load_max), FAIR_SHARE_MAX * total / max(1, len(view.carriers)))
 
 
 def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
@@ -200,18 +200,18 @@ def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> lis
         if shard.id == META_SHARD or leader is None or not load_max or shard.load <= fair:
             continue
         others = view.carriers - {leader}
-        is_full = (
+        is_saturated = (
             shard.load > BUSY_LOAD_MIN
             and shard.own_share < OWN_SHARE
             and view.use_of(leader).busy >= FULL
             and sum(1 - view.use_of(node).busy for node in others) >= IDLE_CORES_MIN
         )
-        has_taker = any(node in shard.members.voters or view.allows(shard, leader, node) for node in others)
-        if has_taker and (is_full or is_beyond(shard, shards, load_max)):
+        has_target = any(node in shard.members.voters or view.allows(shard, leader, node) for node in others)
+        if has_target and (is_saturated or exceeds_max_load(shard, shards, load_max)):
             found.append(shard)
     return sorted(found, key=lambda shard: -shard.load)
 
 
-def is_beyond(shard: ShardState, shards: Sequence[ShardState], load_max: float) -> bool:
+def exceeds_max_load(shard: ShardState, shards: Sequence[ShardState], load_max: float) -> bool:
     """Whether a shard exceeds `sharding.max_shard_load`. A sole data shard that the controller leads is exempt."""
     return shard.load > load_max and lone_shard(shards) != (shard, shard.leader)

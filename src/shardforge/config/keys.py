@@ -57,7 +57,7 @@ def _bounded(kind: type[float], low: float, high: float) -> Callable[[Any], Any]
 
 
 def integer(low: int, high: int, condition: str = "") -> Check:
-    """An integer in a range. `condition` describes a further rule, which `checked_together` enforces."""
+    """An integer in a range. `condition` describes a further rule, which `validate_constraints` enforces."""
     return Check(_bounded(int, low, high), f"an integer from {low} to {high}{condition}")
 
 

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from shardforge.config.keys import RELOAD, RESTART, SYSTEM
-from shardforge.config.loading import ConfigError, checked_together, with_value
+from shardforge.config.loading import ConfigError, validate_constraints, with_value
 from shardforge.config.sections import Config, keys_changed_by, value_of
 
 SYSTEM_KEYS: Final = frozenset(keys_changed_by(SYSTEM))
@@ -43,12 +43,12 @@ class LiveConfig:
         """Apply the ALTER SYSTEM settings and the cluster's role, unless a newer version is already applied."""
         if version > self._version:
             self._version, self._system, self.role = version, settings, role
-            self._renew()
+            self._recompute()
 
     def reload(self, read: Config) -> None:
         """Apply the reloadable keys of a freshly loaded local configuration."""
         self._own = reloaded(self._own, read)
-        self._renew()
+        self._recompute()
 
     def under(self, settings: Mapping[str, str]) -> Config:
         """Return the local configuration with these ALTER SYSTEM settings applied."""
@@ -59,7 +59,7 @@ class LiveConfig:
                     config = altered(config, name, value)
         return config
 
-    def _renew(self) -> None:
+    def _recompute(self) -> None:
         self.altered = self._system if self._own.cluster.alter_system else {}
         self.now = self.under(self.altered)
         self.changes += 1
@@ -70,17 +70,17 @@ class LiveConfig:
 def altered(config: Config, name: str, value: str) -> Config:
     """Return the configuration after ALTER SYSTEM SET of one key. Raises ConfigError."""
     section, _, key = name.partition(".")
-    return checked_together(with_value(config, "ALTER SYSTEM", section, key, value))
+    return validate_constraints(with_value(config, "ALTER SYSTEM", section, key, value))
 
 
-def reloaded(config: Config, read: Config) -> Config:
-    """Return `config` with the keys that need no restart taken from `read`."""
+def reloaded(config: Config, loaded: Config) -> Config:
+    """Return `config` with the keys that need no restart taken from `loaded`."""
     for name in keys_changed_by(RELOAD, SYSTEM):
         section, _, key = name.partition(".")
-        config = replace(config, **{section: replace(getattr(config, section), **{key: value_of(read, name)})})
+        config = replace(config, **{section: replace(getattr(config, section), **{key: value_of(loaded, name)})})
     return config
 
 
-def awaiting_restart(started: Config, read: Config) -> list[str]:
+def awaiting_restart(started: Config, loaded: Config) -> list[str]:
     """Return the keys that have changed since startup but take effect only after a restart."""
-    return [name for name in keys_changed_by(RESTART) if value_of(started, name) != value_of(read, name)]
+    return [name for name in keys_changed_by(RESTART) if value_of(started, name) != value_of(loaded, name)]

@@ -28,7 +28,7 @@ _OPTIONAL: Final = "OPTIONAL_"
 
 The Helm chart uses the prefix, because it cannot know which keys the release in its image supports.
 """
-_NEVER_SHOWN: Final = (
+_REDACTED_KEYS: Final = (
     *("data_directory", "password", "destination", "key_file"),
     *("join", "bind_address", "advertise_address"),
 )
@@ -62,7 +62,7 @@ def load(
         config = with_value(config, source, section, name, value)
     named = {name for _, section, name, _ in given if section == "security"}
     implied = {name: value for name, value in _implied(config.security).items() if name not in named}
-    return checked_together(replace(config, security=replace(config.security, **implied)))
+    return validate_constraints(replace(config, security=replace(config.security, **implied)))
 
 
 def _is_key(section: str, name: str) -> bool:
@@ -140,12 +140,12 @@ def with_value(config: Config, source: str, section: str, name: str, value: Any)
     except RuleError as error:
         raise ConfigError(f"{source}: {section}.{name}: {error}") from None
     except ValueError, TypeError:
-        shown = "" if name in _NEVER_SHOWN else f" = {value!r}"
+        shown = "" if name in _REDACTED_KEYS else f" = {value!r}"
         raise ConfigError(f"{source}: {section}.{name}{shown}: expected {check.expected}") from None
     return replace(config, **{section: replace(part, **{name: checked})})
 
 
-def checked_together(config: Config) -> Config:
+def validate_constraints(config: Config) -> Config:
     """Check the constraints between keys, and return the configuration. Raises ConfigError."""
     raft = config.raft
     if raft.heartbeat_interval_ms * 2 > raft.election_timeout_ms:

@@ -13,14 +13,14 @@ CACHE_MAX: Final = 256 * MIB
 WRITE_BUFFER_MAX: Final = 64 * MIB
 PROGRAM_BYTES: Final = 128 * MIB
 """The memory of an idle node with a few connections."""
-BYTES_FOR_A_PLAN: Final = 4 * MIB
+BYTES_PER_PLAN: Final = 4 * MIB
 """The plan cache holds one plan per this many bytes of the memory limit.
 
 Plans are not tracked by memory accounting. This value is many times a plan's size, so that they fit in `overhead_of`.
 """
 PLANS_MIN: Final = 1000
 PLANS_MAX: Final = 20_000
-BYTES_FOR_A_COPY: Final = MIB // 7
+BYTES_PER_PLAN_COPY: Final = MIB // 7
 """The cache holds one plan copy (see `plan_copies_max`) per this many bytes. A copy uses about a tenth of that."""
 COPIES_MAX: Final = 200_000
 
@@ -47,12 +47,12 @@ def plans_max(config: Config) -> int:
     """Return the number of statements whose plans are cached."""
     if config.sql.statement_cache_size >= 0:
         return config.sql.statement_cache_size
-    return min(max(apportioned(config).cluster.memory // BYTES_FOR_A_PLAN, PLANS_MIN), PLANS_MAX)
+    return min(max(apportioned(config).cluster.memory // BYTES_PER_PLAN, PLANS_MIN), PLANS_MAX)
 
 
 def plan_copies_max(config: Config) -> int:
     """Return the number of plan copies that are cached. Each copy is bound to the tables of one tenant."""
-    return min(apportioned(config).cluster.memory // BYTES_FOR_A_COPY, COPIES_MAX)
+    return min(apportioned(config).cluster.memory // BYTES_PER_PLAN_COPY, COPIES_MAX)
 
 
 def overhead_of(limit: int) -> int:

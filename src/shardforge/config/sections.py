@@ -543,13 +543,13 @@ def entries(config: Config) -> list[tuple[str, str, Any, str]]:
     ]
 
 
-def keys_changed_by(*ways: str) -> list[str]:
-    """Return, as "section.key", the keys whose change mode (RESTART, RELOAD or SYSTEM) is among `ways`."""
+def keys_changed_by(*modes: str) -> list[str]:
+    """Return, as "section.key", the keys whose change mode (RESTART, RELOAD or SYSTEM) is among `modes`."""
     return [
         f"{section.name}.{item.name}"
         for section in fields(Config)
         for item in fields(getattr(Config(), section.name))
-        if item.metadata["changes"] in ways
+        if item.metadata["changes"] in modes
     ]
 
 

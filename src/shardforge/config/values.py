@@ -15,11 +15,11 @@ LOCALITY_MAX = 256
 """Maximum length of a locality, in characters."""
 _SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
 _TIME_UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400, "w": 7 * 86400}
-_STORE = (
+_OBJECT_STORE_URL = (
     r"(s3a?|gs|az|azure|abfss?)://[A-Za-z0-9._-]+"
     r"|(az|abfss?)://[a-z0-9-]+@[a-z0-9]+\.(dfs|blob)\.[a-z.]+"  # an Azure container in a storage account
 )
-_NO_PATH = re.compile(
+_ADDRESS_LIKE = re.compile(
     r"[^/]+:/"  # a URL; Path collapses its two slashes into one
     r"|(s3a?|gs|az|file|postgres|postgresql):|:memory:$"
     r"|[^/]*:[0-9]{4,5}(/|$)|[^/]*@[^/]*:|[^/]*:[^/]*@"
@@ -87,7 +87,7 @@ def seconds_in(value: Any) -> int:
 
 def is_address(value: str) -> bool:
     """Whether a supposed path is really a URL, a connection string, or a host with a port or a user."""
-    return _NO_PATH.match(value) is not None
+    return _ADDRESS_LIKE.match(value) is not None
 
 
 def folder(value: Any) -> str:
@@ -104,7 +104,7 @@ def absolute_path(value: Any) -> str:
 
 def destination(value: Any) -> str:
     """A backup destination, or "". A URL must have no user, password or query, since those could be credentials."""
-    if re.fullmatch(rf"({_STORE})(/[^?#@\x00-\x1f]*)?", text(value)):
+    if re.fullmatch(rf"({_OBJECT_STORE_URL})(/[^?#@\x00-\x1f]*)?", text(value)):
         return text(value)
     if value == "file://" or "://" in absolute_path(value.removeprefix("file://")):
         raise ValueError

@@ -36,4 +36,4 @@ class ColocatedKeys:
             prefix = colocated_prefix(shard, self._oids, self._table_id, self._index_id)
             if is_integer:
                 self._last = only, prefix
-        return prefix + self._encode([values[place] for place in self._rest])
+        return prefix + self._encode([values[position] for position in self._rest])

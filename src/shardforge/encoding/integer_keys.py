@@ -26,8 +26,8 @@ class IntegerKeys:
         """The key of these values."""
         out = BytesWriter()
         out.write(self._prefix)
-        for place, null in enumerate(self._nulls):
-            value = values[place]
+        for position, null in enumerate(self._nulls):
+            value = values[position]
             if value is None:
                 out.write(null)
                 continue

@@ -23,8 +23,8 @@ def pairs_text(pairs: Any) -> str:
     """An hstore as JSON. Rows store this text, and it sorts in the same order as the values."""
     texts: list[str] = []
     for part in parts(pairs):
-        some = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]
-        texts.append(sliced.enclosed("", some, ", ", ""))
+        items = [f"[{json_string(key)}, {'null' if item is None else json_string(item)}]" for key, item in part]
+        texts.append(sliced.enclosed("", items, ", ", ""))
     return sliced.enclosed("[", texts, ", ", "]")
 
 

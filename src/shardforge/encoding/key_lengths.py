@@ -58,13 +58,13 @@ def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> 
         if kind in _WIDTHS:
             at += _WIDTHS[kind]
         elif kind in _TERMINATED:
-            at = _behind_terminator(start, at, b"\xff" if descending else b"\x00")
+            at = _past_terminator(start, at, b"\xff" if descending else b"\x00")
         else:
             return Length(at)
     return Length(at, is_exact=layout.is_complete and at <= len(start))
 
 
-def _behind_terminator(start: bytes, at: int, zero: bytes) -> int:
+def _past_terminator(start: bytes, at: int, zero: bytes) -> int:
     """Return the offset just past an encoded string, or a lower bound on it if `start` ends inside the string.
 
     A string ends with two zero bytes, and an embedded zero is followed by a nonzero byte. In a descending column the

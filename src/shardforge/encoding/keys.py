@@ -66,7 +66,7 @@ _pack_u64 = struct.Struct(">Q").pack
 _pack_u32 = struct.Struct(">I").pack
 _pack_double = struct.Struct(">d").pack
 _unpack_u64 = struct.Struct(">Q").unpack
-_pack_place = struct.Struct(">II").pack
+_pack_table_index = struct.Struct(">II").pack
 
 
 # ---- payloads: one function per kind, ascending --------------------------------------------------
@@ -145,8 +145,8 @@ def _all(head: bytes, count: int, items: Iterable[bytes]) -> bytes:
     if count <= ROWS:
         pieces.extend(items)
     else:
-        left = iter(items)
-        pieces.extend([sliced.joined(list(islice(left, len(part)))) for part in parts(range(count))])
+        remaining = iter(items)
+        pieces.extend([sliced.joined(list(islice(remaining, len(part)))) for part in parts(range(count))])
     return sliced.joined(pieces)
 
 
@@ -377,12 +377,12 @@ def is_shape(oid: int) -> bool:
 
 # ---- columns and whole keys ----------------------------------------------------------------------
 
-_WORDS: Final = frozenset(("int2", "int4", "int8", "oid", "date", "time", "timestamp"))
+_INTEGER_KINDS: Final = frozenset(("int2", "int4", "int8", "oid", "date", "time", "timestamp"))
 
 
 def _column(oid: int, *, descending: bool, nulls_first: bool) -> Encode:
     null = _NULL_FIRST if nulls_first else _NULL_LAST
-    if KIND_OF.get(oid) in _WORDS:
+    if KIND_OF.get(oid) in _INTEGER_KINDS:
         if descending:
             return lambda value: null if value is None else _pack_tagged(2, _BIAS - 1 - value)
         return lambda value: null if value is None else _pack_tagged(2, value + _BIAS)
@@ -407,7 +407,7 @@ def key_encoder(columns: Sequence[KeyColumn], prefix: bytes = b"") -> KeyEncoder
 
     Raises: QueryError 0A000 for a type without a key order (json).
     """
-    if all(KIND_OF.get(oid) in _WORDS and not descending for oid, descending, _ in columns):
+    if all(KIND_OF.get(oid) in _INTEGER_KINDS and not descending for oid, descending, _ in columns):
         return IntegerKeys(prefix, _VALUE, [_NULL_FIRST if column[2] else _NULL_LAST for column in columns]).encode
     encoders = [_column(oid, descending=down, nulls_first=nulls_first) for oid, down, nulls_first in columns]
     if len(encoders) == 1:
@@ -455,7 +455,7 @@ def hash_input(oids: Sequence[int]) -> KeyEncoder:
     return lambda values: b"".join([encode(v) for encode, v in zip(encoders, values, strict=True)])
 
 
-_kept_hash_input: Final = lru_cache(maxsize=1024)(hash_input)
+_cached_hash_input: Final = lru_cache(maxsize=1024)(hash_input)
 
 
 def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
@@ -466,7 +466,7 @@ def hasher(oids: Sequence[int]) -> Callable[[Sequence[Any]], int]:
 
 def hash16_of(values: Sequence[Any], oids: Sequence[int]) -> int:
     """The frozen 16-bit hash of values, as in the keys of tables with a shard key."""
-    return hash16_of_input(_kept_hash_input(tuple(oids))(values))
+    return hash16_of_input(_cached_hash_input(tuple(oids))(values))
 
 
 def bucket_of(values: Sequence[Any], oids: Sequence[int]) -> int:
@@ -491,19 +491,19 @@ def meta_key(*parts: str | int) -> bytes:
 def hash_prefix(bucket: int, table_id: int, index_id: int) -> bytes:
     """Prefix of one bucket of a hash-sharded table's index."""
     assert 0 <= bucket < BUCKETS, "bucket out of range"
-    return b"h" + bucket.to_bytes(2, "big") + _pack_place(table_id, index_id)
+    return b"h" + bucket.to_bytes(2, "big") + _pack_table_index(table_id, index_id)
 
 
 def colocated_prefix(shard_key: Sequence[Any], oids: Sequence[int], table_id: int, index_id: int) -> bytes:
     """Prefix of the keys of one shard-key value in a table (or an index that holds the shard key)."""
     if len(shard_key) == 1 and type(shard_key[0]) is int:  # equal values of other types may have other keys
         return _integer_prefix(shard_key[0], oids[0], table_id, index_id)
-    return shard_key_prefix(shard_key, oids) + _pack_place(table_id, index_id)
+    return shard_key_prefix(shard_key, oids) + _pack_table_index(table_id, index_id)
 
 
 @lru_cache(maxsize=4096)
 def _integer_prefix(value: int, oid: int, table_id: int, index_id: int) -> bytes:
-    return shard_key_prefix((value,), (oid,)) + _pack_place(table_id, index_id)
+    return shard_key_prefix((value,), (oid,)) + _pack_table_index(table_id, index_id)
 
 
 def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
@@ -511,7 +511,7 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
     Equal values of different integer types (and numeric) give the same prefix, so that their tables are colocated.
     """
-    canonical = _kept_hash_input(tuple(oids))(shard_key)
+    canonical = _cached_hash_input(tuple(oids))(shard_key)
     return b"g" + hash16_of_input(canonical).to_bytes(2, "big") + canonical
 
 
@@ -533,12 +533,12 @@ def commit_key_record(*parts: str) -> bytes:
 
 def range_prefix(table_id: int, index_id: int) -> bytes:
     """Prefix of a range-sharded table's index."""
-    return b"r" + _pack_place(table_id, index_id)
+    return b"r" + _pack_table_index(table_id, index_id)
 
 
 def without_index(prefix: bytes) -> bytes:
     """The part of an index's prefix that the other indexes of its table share."""
-    return prefix[: -len(_pack_place(0, 0)) // 2]
+    return prefix[: -len(_pack_table_index(0, 0)) // 2]
 
 
 @lru_cache(maxsize=1024)

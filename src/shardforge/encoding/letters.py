@@ -150,9 +150,9 @@ def upper(text: str) -> str:
     return text.upper() if text.isascii() else text.translate(_translation("to upper"))
 
 
-def within_ascii(text: str, other: str) -> str:
-    """Replace each non-ASCII character by `other`."""
-    return text if text.isascii() else sliced.changed(text, lambda piece: re.sub(r"[^\0-\x7f]", other, piece))
+def replace_non_ascii(text: str, replacement: str) -> str:
+    """Replace each non-ASCII character by `replacement`."""
+    return text if text.isascii() else sliced.changed(text, lambda piece: re.sub(r"[^\0-\x7f]", replacement, piece))
 
 
 def ascii_lower(text: str) -> str:
@@ -191,7 +191,7 @@ def are_assigned(text: str) -> bool:
     return text.isascii() or not any(map(_unassigned().search, sliced.slices(text, 1000)))
 
 
-def without_newer(text: str) -> str:
+def mask_unassigned(text: str) -> str:
     """Replace characters from later Unicode versions by `NEWER`, so that `\\w` matches the same on every node."""
     if text.isascii():
         return text

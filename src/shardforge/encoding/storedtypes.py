@@ -201,10 +201,10 @@ RECORD_OIDS: Final = range(ROW_OIDS.start, COMPOSITE_OIDS.stop)
 RANGE_OIDS: Final = range(1 << 31, 1 << 32)
 """The oids of user-defined range types and their related types.
 
-From the highest bit down: a one, the subtype's index in `_BOUNDS` (6 bits), a serial number (23 bits), and the variant
-(2 bits): the range, its array, the multirange, or the multirange's array.
+From the highest bit down: a one, the subtype's index in `_RANGE_SUBTYPES` (6 bits), a serial number (23 bits), and the
+variant (2 bits): the range, its array, the multirange, or the multirange's array.
 """
-_BOUNDS: Final = tuple(
+_RANGE_SUBTYPES: Final = tuple(
     map(
         int,
         "16 17 18 19 20 21 23 25 26 700 701 774 790 829 869 1042 1043 1082 1083 1114 1184 1186 1266 1560 1562 1700 2950"
@@ -216,9 +216,9 @@ _BOUNDS: Final = tuple(
 
 def range_type_oid(subtype: int, number: int) -> int:
     """The oid for a user-defined range type over `subtype`, or 0 if that subtype is unsupported."""
-    if subtype not in _BOUNDS:
+    if subtype not in _RANGE_SUBTYPES:
         return 0
-    return RANGE_OIDS.start | _BOUNDS.index(subtype) << 25 | (number % (1 << 23)) << 2
+    return RANGE_OIDS.start | _RANGE_SUBTYPES.index(subtype) << 25 | (number % (1 << 23)) << 2
 
 
 def kind_of(oid: int) -> str:
@@ -246,8 +246,8 @@ def is_composite(oid: int) -> bool:
 def subtype_of(oid: int) -> int:
     """The type of the bounds of a range type, else 0."""
     if oid in RANGE_OIDS:
-        place = oid >> 25 & 63
-        return _BOUNDS[place] if oid % 4 == 0 and place < len(_BOUNDS) else 0
+        index = oid >> 25 & 63
+        return _RANGE_SUBTYPES[index] if oid % 4 == 0 and index < len(_RANGE_SUBTYPES) else 0
     return _SUBTYPE_OF.get(oid, 0)
 
 

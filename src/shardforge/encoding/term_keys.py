@@ -30,5 +30,5 @@ class TermKeys:
         if len(prefixes) == 1:
             head = prefixes[0] + before
             return [head + bytea_payload(term) + primary for term in terms]
-        placed = [before + bytea_payload(term) for term in terms]
-        return [prefixes[hash16_of_input(columns) >> 10] + columns + primary for columns in placed]
+        encoded = [before + bytea_payload(term) for term in terms]
+        return [prefixes[hash16_of_input(columns) >> 10] + columns + primary for columns in encoded]

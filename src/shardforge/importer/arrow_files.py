@@ -35,17 +35,17 @@ _FIRST_USER_OID: Final = 16384
 class ArrowSource:
     """A file that declares its column types."""
 
-    def __init__(self, file: Path, form: str, targets: Mapping[str, Target]) -> None:
-        """`form` is "parquet" or "arrow". Raises FileError."""
-        self._file, self._form = file, form
+    def __init__(self, file: Path, file_format: str, targets: Mapping[str, Target]) -> None:
+        """`file_format` is "parquet" or "arrow". Raises FileError."""
+        self._file, self._form = file, file_format
         with file.open("rb") as source:
             try:
-                reader = FileReader(form, source)
+                reader = FileReader(file_format, source)
                 self.size, rounded = 0, set()
                 for batch in reader.batches():
                     self.size += batch.num_rows
                     rounded |= {
-                        field.name for field, array in zip(batch.schema, batch, strict=True) if _is_finer(array)
+                        field.name for field, array in zip(batch.schema, batch, strict=True) if _has_nanoseconds(array)
                     }
             except QueryError as error:
                 raise FileError(f"{file.name}: {error.message}", error.detail) from None
@@ -57,17 +57,17 @@ class ArrowSource:
         self.columns: list[Column] = []
         self._conversions: list[TextsOf] = []
         for name, field in zip(column_names(reader.schema.names, targets), reader.schema, strict=True):
-            place = f"{file.name}, column {shown(field.name)}"
+            location = f"{file.name}, column {shown(field.name)}"
             oid, type_name = _type_of(field)
             if not oid:
                 hint = "Write it as text, such as JSON, or as several columns."
-                raise FileError(f"{place}: SQL has no type for Arrow's {field.type}", hint)
+                raise FileError(f"{location}: SQL has no type for Arrow's {field.type}", hint)
             if name in targets and targets[name].oid < _FIRST_USER_OID:
                 oid = targets[name].oid
             try:
                 self._conversions.append(texts_of(field.type, oid))
             except QueryError as error:
-                raise FileError(f"{place}: {error.message}") from None
+                raise FileError(f"{location}: {error.message}") from None
             is_rounded = field.name in rounded and (element_of(oid) or oid) in _IN_MICROSECONDS
             if is_rounded or field.name in reader.truncated:
                 self.losses.append(rounding(f"column {shown(name)}: it has nanoseconds, and SQL keeps microseconds"))
@@ -84,26 +84,26 @@ class ArrowSource:
 def _type_of(field: pa.Field) -> tuple[int, str]:
     """Return the SQL type that COPY recorded in the file if it is built-in and compatible, else map the Arrow type."""
     oid = sql_type_of(field.type)
-    noted = (field.metadata or {}).get(SQL_TYPE, b"").decode(errors="replace")
-    plain = _MODIFIER.sub("", noted, count=1)
-    for known in all_types() if noted else ():
-        if plain in (format_type(known.oid), format_type(known.oid, None)) and type_named(known.name) is known:
+    recorded = (field.metadata or {}).get(SQL_TYPE, b"").decode(errors="replace")
+    unmodified = _MODIFIER.sub("", recorded, count=1)
+    for known in all_types() if recorded else ():
+        if unmodified in (format_type(known.oid), format_type(known.oid, None)) and type_named(known.name) is known:
             numbers = {element_of(one) or one for one in (oid, known.oid)} == {oids.NUMERIC}
             if known.kind != "p" and (numbers or sql_type_of(data_type(known.oid)) == oid):
-                return known.oid, _SHORT_NAMES.get(known.oid, noted) if plain == noted else noted
+                return known.oid, _SHORT_NAMES.get(known.oid, recorded) if unmodified == recorded else recorded
     return oid, _SHORT_NAMES.get(oid) or format_type(oid)
 
 
-def _is_finer(array: pa.Array) -> bool:
+def _has_nanoseconds(array: pa.Array) -> bool:
     """Whether any time value has sub-microsecond digits."""
     if isinstance(array.type, pa.BaseExtensionType):
-        return _is_finer(array.storage)
+        return _has_nanoseconds(array.storage)
     if isinstance(array.type, LISTS):
-        return _is_finer(array.flatten())
+        return _has_nanoseconds(array.flatten())
     if pa.types.is_dictionary(array.type):
-        return _is_finer(array.dictionary)
+        return _has_nanoseconds(array.dictionary)
     if pa.types.is_run_end_encoded(array.type):
-        return _is_finer(array.values)
+        return _has_nanoseconds(array.values)
     if array.type == pa.month_day_nano_interval():
         return any(value.nanoseconds % 1000 for value in array.drop_null().to_pylist())
     if getattr(array.type, "unit", "") != "ns":

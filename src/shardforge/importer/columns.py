@@ -32,10 +32,10 @@ def column_name(name: str) -> str:
     return _cut(plain if not plain[0].isdigit() else f"_{plain}")
 
 
-def column_names(written: Sequence[str], existing: Collection[str]) -> list[str]:
+def column_names(headers: Sequence[str], existing: Collection[str]) -> list[str]:
     """Return unique column names for a file's headers. A name that the table already has is kept unchanged."""
     names: list[str] = []
-    for number, original in enumerate(written, 1):
+    for number, original in enumerate(headers, 1):
         name = original if original in existing else column_name(original or f"column {number}")
         suffix = ""
         while _cut(name, suffix) in names:

@@ -61,7 +61,7 @@ def _as_written(cells: list[str], record: str, *, spaced: bool, keep_blanks: boo
     """Restore the distinctions that the csv reader drops. As in COPY, an empty cell is NULL and "" is empty text."""
     if not spaced and not ('""' in record and "" in cells):
         return [cell or None for cell in cells]
-    written: Cells = []
+    restored: Cells = []
     start = 0
     for cell in cells:
         blanks = 0
@@ -70,12 +70,12 @@ def _as_written(cells: list[str], record: str, *, spaced: bool, keep_blanks: boo
         quoted = record.startswith('"', start + blanks)
         start += blanks + len(cell) + (cell.count('"') + 3 if quoted else 1)
         if quoted:
-            written.append(cell)
+            restored.append(cell)
         elif keep_blanks:
-            written.append(" " * blanks + cell or None)
+            restored.append(" " * blanks + cell or None)
         else:
-            written.append(Trimmed(cell) if cell and blanks and keep_blanks is None else cell or None)
-    return written
+            restored.append(Trimmed(cell) if cell and blanks and keep_blanks is None else cell or None)
+    return restored
 
 
 def _sample(file: Path, encoding: str, separator: str, skip: int) -> list[Row]:

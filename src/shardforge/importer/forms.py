@@ -97,28 +97,28 @@ _MONTHS: Final = "january february march april may june july august september oc
 _MONTH_NUMBERS: Final = {word: number for number, name in enumerate(_MONTHS, 1) for word in (name, name[:3])}
 _YEAR: Final = r"(?P<y>\d{4}|\d\d)"
 _YEAR_FIRST: Final = r"(?P<y>\d{4})(?P<s>[-/.])(?P<m>\d\d?)(?P=s)(?P<d>\d\d?)"
-_CLEAR_DAYS: Final = (
+_UNAMBIGUOUS_DATES: Final = (
     _YEAR_FIRST,
     rf"(?P<d>\d\d?)(?P<s>[- ])(?P<m>[a-z]{{3,9}})(?P=s){_YEAR}",
     rf"(?P<m>[a-z]{{3,9}}) (?P<d>\d\d?), {_YEAR}",
 )
-_DAYS: Final = {
-    "": _CLEAR_DAYS,
-    DAY_FIRST: (rf"(?P<d>\d\d?)(?P<s>[-/.])(?P<m>\d\d?)(?P=s){_YEAR}", *_CLEAR_DAYS),
-    MONTH_FIRST: (rf"(?P<m>\d\d?)(?P<s>[-/])(?P<d>\d\d?)(?P=s){_YEAR}", *_CLEAR_DAYS),
+_DATE_PATTERNS: Final = {
+    "": _UNAMBIGUOUS_DATES,
+    DAY_FIRST: (rf"(?P<d>\d\d?)(?P<s>[-/.])(?P<m>\d\d?)(?P=s){_YEAR}", *_UNAMBIGUOUS_DATES),
+    MONTH_FIRST: (rf"(?P<m>\d\d?)(?P<s>[-/])(?P<d>\d\d?)(?P=s){_YEAR}", *_UNAMBIGUOUS_DATES),
 }
 _CLOCK: Final = r"(?P<hour>\d\d?)(?P<rest>:[0-5]\d(?::[0-5]\d(?:\.\d{1,6}0*)?)?)(?:[ \u202f]?(?P<half>[ap])m)?"
-_AFTER_THE_DAY: Final = {
+_TIME_PATTERNS: Final = {
     "date": "",
     "timestamp": rf"(?:(?:T|,? +){_CLOCK})?",
     "timestamptz": rf"(?:T|,? +){_CLOCK}(?P<zone> ?(?:Z|UTC|[+-](?:0\d|1[0-5])(?::?[0-5]\d){{0,2}}))",
 }
-_SURE_DAY: Final = r"[1-9]\d{3}-(0[1-9]|1[0-2])-(0[1-9]|1\d|2[0-8])"
-_SURE_TIME: Final = r"[ T]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?"
-_AS_IN_SQL: Final = {
-    "date": _SURE_DAY,
-    "timestamp": _SURE_DAY + _SURE_TIME,
-    "timestamptz": _SURE_DAY + _SURE_TIME + r"(Z|[+-]0\d(:00)?)",
+_ISO_DATE: Final = r"[1-9]\d{3}-(0[1-9]|1[0-2])-(0[1-9]|1\d|2[0-8])"
+_ISO_TIME: Final = r"[ T]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?"
+_ISO_PATTERNS: Final = {
+    "date": _ISO_DATE,
+    "timestamp": _ISO_DATE + _ISO_TIME,
+    "timestamptz": _ISO_DATE + _ISO_TIME + r"(Z|[+-]0\d(:00)?)",
 }
 """Patterns for the common ISO values, which are valid without a calendar check."""
 _SHORT_YEAR: Final = re.compile(r"(\d\d?[-/. ]\w+[-/. ]|\w+ \d\d?, )\d\d(?!\d)", re.ASCII).match
@@ -129,13 +129,13 @@ def has_short_year(value: str) -> bool:
     return _SHORT_YEAR(value) is not None
 
 
-def _moment(type_name: str, style: str, years_from: int) -> Form:
-    patterns = [re.compile(day + _AFTER_THE_DAY[type_name], re.ASCII | re.IGNORECASE) for day in _DAYS[style]]
+def _datetime_form(type_name: str, style: str, years_from: int) -> Form:
+    patterns = [re.compile(day + _TIME_PATTERNS[type_name], re.ASCII | re.IGNORECASE) for day in _DATE_PATTERNS[style]]
 
-    as_in_sql = re.compile(_AS_IN_SQL[type_name], re.ASCII).fullmatch
+    is_iso = re.compile(_ISO_PATTERNS[type_name], re.ASCII).fullmatch
 
     def read(value: str) -> str | None:
-        if as_in_sql(value):
+        if is_iso(value):
             return value
         found = next(filter(None, (pattern.fullmatch(value) for pattern in patterns)), None)
         if found is None:
@@ -149,10 +149,10 @@ def _moment(type_name: str, style: str, years_from: int) -> Form:
             return None
         if not parts.get("hour"):
             return day
-        hour, half = int(parts["hour"]), parts["half"].lower()
-        if not (1 <= hour <= 12 if half else hour < 24):
+        hour, meridiem = int(parts["hour"]), parts["half"].lower()
+        if not (1 <= hour <= 12 if meridiem else hour < 24):
             return None
-        hour = hour % 12 + (12 if half == "p" else 0) if half else hour
+        hour = hour % 12 + (12 if meridiem == "p" else 0) if meridiem else hour
         text = f"{day} {hour:02}{parts['rest']}{parts.get('zone', '')}"
         return value if value.replace("T", " ", 1) == text else text
 
@@ -186,7 +186,7 @@ def forms(years_from: int, *, typed: bool) -> tuple[Form, ...]:
         plain = [Form(form.type, partial(_only_exact, form.read)) for form in plain if form.style != COMMA]
     return (
         *plain,
-        *(_moment(type_name, style, years_from) for type_name in MOMENTS for style in _DAYS),
+        *(_datetime_form(type_name, style, years_from) for type_name in MOMENTS for style in _DATE_PATTERNS),
         Form("time", _matching(r"([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?")),
         Form("uuid", _matching(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")),
     )

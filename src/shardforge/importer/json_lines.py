@@ -16,7 +16,7 @@ from shardforge.losses import Loss
 
 _SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
 _BEGINS_AS_JSON: Final = re.compile(r'\s*\[?\s*\{\s*"(?:[^"\\]|\\.)*"\s*:').match
-_NO_TEXT: Final = re.compile("[\0\ud800-\udfff]").search
+_INVALID_TEXT: Final = re.compile("[\0\ud800-\udfff]").search
 _HINT: Final = 'JSON Lines has one object per line. pandas writes it with to_json(orient="records", lines=True).'
 
 
@@ -46,18 +46,18 @@ class JsonLines:
         for number, line in enumerate(lines_of(self._file, self._encoding), 1):
             if not line.strip():
                 continue
-            place = f"{self._file.name}, line {number}"
+            location = f"{self._file.name}, line {number}"
             try:
                 found = decoder.decode(line)
                 if not isinstance(found, dict):
-                    raise FileError(f"{place} is not a JSON object", _HINT)
+                    raise FileError(f"{location} is not a JSON object", _HINT)
                 cells = {key: _cell(value) for key, value in found.items()}
             except json.JSONDecodeError as error:
-                raise FileError(f"{place}: {error.msg} at character {error.pos + 1}", _HINT) from None
+                raise FileError(f"{location}: {error.msg} at character {error.pos + 1}", _HINT) from None
             except (ValueError, RecursionError) as error:
-                raise FileError(f"{place}: {error}") from None
-            if "\\u" in line and any(_NO_TEXT(key + (cell or "")) for key, cell in cells.items()):
-                raise FileError(f"{place}: text cannot contain \\u0000, or half of a surrogate pair")
+                raise FileError(f"{location}: {error}") from None
+            if "\\u" in line and any(_INVALID_TEXT(key + (cell or "")) for key, cell in cells.items()):
+                raise FileError(f"{location}: text cannot contain \\u0000, or half of a surrogate pair")
             yield number, cells
 
 

@@ -39,7 +39,7 @@ _HAS_NAN: Final = re.compile(r"numeric|real|double precision").match
 _OCTET: Final = r"(25[0-5]|2[0-4]\d|1?\d?\d)"
 _CODE: Final = re.compile(rf"\+[\d ]+|\d{{3}}( \d{{3}}){{2,}}|\d+[eE]\d+|{_OCTET}(\.{_OCTET}){{3}}", re.ASCII).fullmatch
 """Matches *codes*: phone numbers, part numbers and IP addresses that would also parse as numbers."""
-_NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]|^\d{1,3} \d").search
+_NOT_A_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]|^\d{1,3} \d").search
 _SMALL_INTEGER: Final = re.compile(r"[1-9]\d{0,8}", re.ASCII).fullmatch
 _SHORT_DECIMAL: Final = re.compile(r"-?(?=.{3,16}$)(0|[1-9]\d*)\.\d+", re.ASCII).fullmatch
 """Matches decimals of up to 15 digits, which double precision preserves."""
@@ -50,7 +50,7 @@ _BLANK_TYPES: Final = '"char" bytea hstore int2vector ltree oidvector refcursor 
 """Enums, strings, bit strings and these types allow empty or blank values. For other types, a blank cell is NULL."""
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
 """The pg_type categories whose cells we parse: booleans, dates, numbers and intervals. Others are passed unchanged."""
-_REMEMBERED_MAX: Final = 1000
+_SEEN_MAX: Final = 1000
 _ANY_CENTURY: Final = 2000
 """The default for --years-from. It never affects data, because two-digit years are rejected without that option."""
 
@@ -84,15 +84,15 @@ class ColumnInference:
         self._forms = [] if self._as_text else list(forms(choices.years_from or _ANY_CENTURY, typed=typed))
         self._nulls = frozenset(MISSING if choices.nulls is None else choices.nulls)
         self._takes_nulls = choices.nulls is not None
-        self._remembered: set[str] = set()
+        self._seen: set[str] = set()
         self._values = 0
         self._missing: Counter[str] = Counter()
         self._first_missing: dict[str, Found] = {}
         self._nans: frozenset[str] = frozenset()
         """The spellings of NaN that are real values in this column, not missing-value markers."""
-        self._unclear: Found | None = None
+        self._ambiguous: Found | None = None
         """The first value that forms of opposite styles interpret differently."""
-        self._odd: Found | None = None
+        self._text_cause: Found | None = None
         """The value that ruled out the last remaining form, and so forced the column to be text."""
         self._code: Found | None = None
         self._has_no_codes = self._no_text
@@ -120,27 +120,27 @@ class ColumnInference:
             self._first_missing.setdefault(value, Found(line, value))
             return
         self._values += 1
-        if self._no_text and not exact and self._open_to_guess is None and self._is_open_to_guess(value):
+        if self._no_text and not exact and self._open_to_guess is None and self._is_ambiguous_for_server(value):
             self._open_to_guess = Found(line, value)
         if not self._forms and self._values == 2 and not (isinstance(value, Exact) if self._typed else is_value(value)):
-            self._odd = None  # an ordinary text column
-        if not self._forms or (not exact and value in self._remembered):
+            self._text_cause = None  # an ordinary text column
+        if not self._forms or (not exact and value in self._seen):
             return
-        if not exact and len(self._remembered) < _REMEMBERED_MAX:
-            self._remembered.add(value)
-        if self._values == 1 or not self._tells_nothing_new(value):
+        if not exact and len(self._seen) < _SEEN_MAX:
+            self._seen.add(value)
+        if self._values == 1 or not self._reads_unchanged(value):
             self._narrow(Found(line, value))
 
     def _is_missing(self, value: str) -> bool:
         return value in self._nulls and (self._choices.nulls is not None or not isinstance(value, Exact))
 
-    def _is_open_to_guess(self, value: str) -> bool:
+    def _is_ambiguous_for_server(self, value: str) -> bool:
         category = self._target and self._target.category
         if category == "N":
             return POINT not in self._choices.styles and _THOUSANDS_OR_DECIMAL(value) is not None
         return category == "D" and (_DAY_AND_MONTH(value) is not None or has_short_year(value))
 
-    def _tells_nothing_new(self, value: str) -> bool:
+    def _reads_unchanged(self, value: str) -> bool:
         """Whether every remaining form reads the value unchanged. This fast check is enough for most values."""
         first = self._forms[0]
         if first.type in MOMENTS:
@@ -156,19 +156,19 @@ class ColumnInference:
         texts = {form: text for form in self._forms if (text := form.read(found.value)) is not None}
         self._forms = list(texts)
         if not texts:
-            self._odd = found
+            self._text_cause = found
             return
         for form, text in texts.items():
             if text != found.value and form.type != "boolean":
                 self._changed.setdefault(form, found)
-        if self._unclear is None and len({text for form, text in texts.items() if form.style}) > 1:
-            self._unclear = found
+        if self._ambiguous is None and len({text for form, text in texts.items() if form.style}) > 1:
+            self._ambiguous = found
         if self._forms[0].type in MOMENTS:
             if self._short_year is None and has_short_year(found.value):
                 self._short_year = found
         elif not isinstance(found.value, Exact) and _CODE(found.value):
             self._code = self._code or found
-        elif isinstance(found.value, Exact) or _NO_CODE(found.value):
+        elif isinstance(found.value, Exact) or _NOT_A_CODE(found.value):
             self._has_no_codes = True
 
     @property
@@ -190,29 +190,29 @@ class ColumnInference:
 
     def _choose_form(self, file: str) -> None:
         chosen = self._choices.styles
-        left = [form for form in self._forms if OPPOSITE.get(form.style) not in chosen]
-        if self._forms and not left:
-            self._odd = self._changed.get(self._forms[0])
-        if not self._values or not left or self._are_names(left[0]):
+        remaining = [form for form in self._forms if OPPOSITE.get(form.style) not in chosen]
+        if self._forms and not remaining:
+            self._text_cause = self._changed.get(self._forms[0])
+        if not self._values or not remaining or self._is_really_text(remaining[0]):
             self._takes_nulls |= self._no_text
             if self._open_to_guess is not None and not self._as_text:
                 hint = "Write dates in one form, such as 2024-03-14. For numbers such as 1.5, add --decimal point."
-                hint += f" See {self._odd}." if self._odd else ""
+                hint += f" See {self._text_cause}." if self._text_cause else ""
                 raise self._error(file, self._open_to_guess, "is not in the form of the column's other values", hint)
             return
-        self.form, self._takes_nulls = left[0], True
-        keep = f"To keep it as it is written: --text {shown(self.name)}."
-        if self._unclear is not None and any(form.style == OPPOSITE.get(self.form.style) for form in left):
+        self.form, self._takes_nulls = remaining[0], True
+        keep_hint = f"To keep it as it is written: --text {shown(self.name)}."
+        if self._ambiguous is not None and any(form.style == OPPOSITE.get(self.form.style) for form in remaining):
             numbers = POINT in self.styles
             option = "--decimal point (1.5) or --decimal comma (1,5)" if numbers else "--dates dmy or --dates mdy"
-            raise self._error(file, self._unclear, "can be read in two ways", f"Specify {option}. {keep}")
+            raise self._error(file, self._ambiguous, "can be read in two ways", f"Specify {option}. {keep_hint}")
         if self._short_year is not None and self._choices.years_from is None:
-            hint = f"Specify the range of years: --years-from 1950 means 1950 to 2049. {keep}"
+            hint = f"Specify the range of years: --years-from 1950 means 1950 to 2049. {keep_hint}"
             raise self._error(file, self._short_year, "has a two-digit year", hint)
 
-    def _are_names(self, form: Form) -> bool:
+    def _is_really_text(self, form: Form) -> bool:
         if form.type == "boolean":  # assume PostgreSQL booleans only if both letters occur
-            return self._remembered in ({"t"}, {"f"})
+            return self._seen in ({"t"}, {"f"})
         return form.type in NUMBERS and self._code is not None and not self._has_no_codes
 
     def _error(self, file: str, found: Found, fault: str, hint: str) -> FileError:
@@ -255,7 +255,7 @@ class ColumnInference:
             yield f"{column}: {changed} is read as {self.form.read(changed.value)}; see --text"
         if self.form is not TEXT or self._no_text:
             return
-        if self._odd is not None and self._values > 1:
-            yield f"{column} stays text because of {self._odd}"
+        if self._text_cause is not None and self._values > 1:
+            yield f"{column} stays text because of {self._text_cause}"
         elif self._code is not None and self._forms:
             yield f"{column} stays text, because {self._code} may be a code; --append loads it into a column of numbers"

@@ -50,7 +50,7 @@ def load(
 
     With `append` the table must exist, and otherwise it is created. Raises QueryError, psycopg.Error.
     """
-    names, place = [column.name for column in source.columns], table_identifier(table)
+    names, identifier = [column.name for column in source.columns], table_identifier(table)
     if key and key not in names:
         raise QueryError(f'there is no column "{key}"; the file has {", ".join(names)}', "42703")
     columns = sql.SQL(", ").join(map(sql.Identifier, names))
@@ -61,9 +61,9 @@ def load(
             ]
             if key:
                 definitions.append(sql.SQL("PRIMARY KEY ({})").format(sql.Identifier(key)))
-            cursor.execute(sql.SQL("CREATE TABLE {} ({})").format(place, sql.SQL(", ").join(definitions)))
+            cursor.execute(sql.SQL("CREATE TABLE {} ({})").format(identifier, sql.SQL(", ").join(definitions)))
         count = 0
-        with cursor.copy(sql.SQL("COPY {} ({}) FROM STDIN").format(place, columns)) as copy:
+        with cursor.copy(sql.SQL("COPY {} ({}) FROM STDIN").format(identifier, columns)) as copy:
             for count, row in enumerate(source.rows(), 1):
                 copy.write_row(row)
                 if count % REPORT_ROWS == 0:

@@ -17,7 +17,7 @@ from shardforge.importer.loading import Connection
 from shardforge.importer.sources import Source
 from shardforge.losses import Loss
 
-_ROWS_A_QUERY: Final = 10_000
+_ROWS_PER_QUERY: Final = 10_000
 _NANOSECONDS: Final = r":\d\d\.\d{6}0*[1-9]"
 _DATE: Final = r"(?<![\d.])\d{4,}-\d"
 _ZONE: Final = r":\d\d(\.\d+)? ?(Z|UTC|[+-]\d)"
@@ -66,9 +66,9 @@ def roundings(connection: Connection, source: Source, targets: Mapping[str, Targ
         if check := _check_for(column, type_name):
             checked[position] = column.name, type_name, check
     rows = source.rows()
-    while checked and (some := list(islice(rows, _ROWS_A_QUERY))):
+    while checked and (batch := list(islice(rows, _ROWS_PER_QUERY))):
         for position, (name, type_name, check) in list(checked.items()):
-            values = list(dict.fromkeys(value for row in some if (value := row[position]) is not None))
+            values = list(dict.fromkeys(value for row in batch if (value := row[position]) is not None))
             try:
                 value = _first_rounded(connection, values, type_name, check)
             except psycopg.DataError as error:

@@ -47,24 +47,24 @@ class CellSource:
         for name in choices.texts:
             if name not in names and name not in table.names:
                 raise FileError(f"{file} has no column {shown(name)}", f"It has {', '.join(names)}.")
-        kinds = []
-        for name, written in zip(names, table.names, strict=True):
-            as_text = name in choices.texts or written in choices.texts
-            kinds.append(ColumnInference(name, choices, targets.get(name), typed=typed, as_text=as_text))
+        inferences = []
+        for name, header in zip(names, table.names, strict=True):
+            as_text = name in choices.texts or header in choices.texts
+            inferences.append(ColumnInference(name, choices, targets.get(name), typed=typed, as_text=as_text))
         self.size = 0
         for line, cells in table.rows():
             self.size += 1
-            for kind, cell in zip(kinds, cells, strict=True):
+            for kind, cell in zip(inferences, cells, strict=True):
                 if cell:
                     kind.see(cell, line)
-        for kind in kinds:
+        for kind in inferences:
             kind.settle(file)
         self._table = table
         # Drop columns with no name and no values, which come from trailing separators and worksheet margins.
-        self._kept = [(place, kind) for place, kind in enumerate(kinds) if table.names[place] or not kind.is_empty]
+        self._kept = [(place, kind) for place, kind in enumerate(inferences) if table.names[place] or not kind.is_empty]
         self.columns = [Column(kind.name, kind.type) for _, kind in self._kept]
-        self.losses = table.losses + [loss for kind in kinds for loss in kind.losses()]
-        self.notes = table.notes + [note for kind in kinds for note in kind.notes()]
+        self.losses = table.losses + [loss for kind in inferences for loss in kind.losses()]
+        self.notes = table.notes + [note for kind in inferences for note in kind.notes()]
 
     def rows(self) -> Iterator[Sequence[str | None]]:
         """Yield the rows in COPY's text format."""
@@ -85,7 +85,7 @@ def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> 
     return source
 
 
-def _refuse_unused(file: Path, choices: Choices, used: Collection[str]) -> None:
+def _reject_inapplicable(file: Path, choices: Choices, used: Collection[str]) -> None:
     """Reject options that select rows or change values but do not apply to this format, instead of ignoring them."""
     given = {"--skip": choices.skip, "--skip-last": choices.skip_last, "--null": choices.nulls, "--text": choices.texts}
     for option, value in {**given, "--skip-blanks": choices.keep_blanks is False}.items():
@@ -100,18 +100,18 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
     if form := form or _ARROW_SUFFIXES.get(file.suffix.lower()):
         from shardforge.importer.arrow_files import ArrowSource  # pyarrow and openpyxl are slow to load
 
-        _refuse_unused(file, choices, ())
+        _reject_inapplicable(file, choices, ())
         return ArrowSource(file, form, targets)
     if start.startswith(_ZIP):
         from shardforge.importer.workbooks import workbook_sheet
 
-        _refuse_unused(file, choices, ("--skip", "--skip-last", "--null", "--text"))
+        _reject_inapplicable(file, choices, ("--skip", "--skip-last", "--null", "--text"))
         return CellSource(file.name, workbook_sheet(file, choices), choices, targets, typed=True)
     if start.startswith(_OLD_OFFICE):
         raise FileError(f"{file.name} is an xls workbook, or has a password", "Save it as xlsx without one, or as CSV.")
     if start.startswith(_COMPRESSED):
         raise FileError(f"{file.name} is compressed", "Unpack it first.")
     if is_json(file, choices.encoding):
-        _refuse_unused(file, choices, ("--null", "--text"))
+        _reject_inapplicable(file, choices, ("--null", "--text"))
         return CellSource(file.name, JsonLines(file, choices.encoding), choices, targets, typed=True)
     return CellSource(file.name, delimited_sheet(file, choices), choices, targets, typed=False)

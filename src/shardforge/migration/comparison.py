@@ -39,7 +39,7 @@ ATTEMPTS_MAX: Final = 5
 _LABELS: Final = """
     SELECT enumtypid::regtype::text, array_agg(enumlabel::text ORDER BY enumsortorder)
     FROM pg_enum GROUP BY enumtypid"""
-_BEING_WRITTEN: Final = """relkind = 'r' AND c.oid IN (
+_HAS_OPEN_WRITES: Final = """relkind = 'r' AND c.oid IN (
     SELECT relation FROM pg_locks JOIN pg_database d ON d.oid = database
     WHERE datname = current_database() AND mode = 'RowExclusiveLock'
         AND virtualtransaction IN (SELECT virtualtransaction FROM pg_locks WHERE locktype = 'transactionid'))"""
@@ -86,7 +86,7 @@ class Comparison:
 
     def check_rest(self, tables: Mapping[str, Table]) -> None:
         """Raise 55000 if the source has changed a table since the last round, or has uncommitted writes to one."""
-        _refuse_writes([name for name in relations_of(self._sides.source, _BEING_WRITTEN) if name in tables])
+        _refuse_writes([name for name in relations_of(self._sides.source, _HAS_OPEN_WRITES) if name in tables])
         self._progress.flush()
         _refuse_writes(list(self._changes(tables, self._snapshot).later))
 

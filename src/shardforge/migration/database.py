@@ -16,7 +16,7 @@ from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 from shardforge.sql.types.collation.orders import FOR_LIBC
 
-OLDEST_TOLD: Final = 15
+OLDEST_REPORTED: Final = 15
 """The oldest PostgreSQL version that a database on the cluster can report."""
 _VERSION: Final = "shardforge.postgresql_version"
 _OWN: Final = "FROM pg_database d WHERE datname = current_database()"
@@ -24,12 +24,12 @@ _SETTINGS: Final = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setcon
     FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
     WHERE setdatabase IN (0, (SELECT d.oid {_OWN})) ORDER BY setdatabase"""
 _HAS_CITEXT: Final = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citext')"
-_OF_LIBC: Final = f"""SELECT datcollate::text {_OWN} AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c'
+_LIBC_LOCALES: Final = f"""SELECT datcollate::text {_OWN} AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c'
     UNION SELECT collcollate::text FROM pg_collation
     WHERE collprovider = 'c' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"""
 """The libc locales that the database or any of its objects uses for collation."""
 _UNMARKED_EXTENSIONS: Final = "SELECT extname, extversion FROM pg_extension WHERE coalesce(extconfig, '{}') = '{}'"
-_OF_SERVER: Final = """
+_SERVER_SETTINGS: Final = """
     timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
     lc_monetary lc_numeric lc_time
     default_text_search_config search_path standard_conforming_strings backslash_quote array_nulls transform_null_equals
@@ -38,7 +38,7 @@ _OF_SERVER: Final = """
 """The server settings that affect an application."""
 _UNLISTED: Final = {"transaction_timeout": "0", "createrole_self_grant": ""}
 """Defaults for the settings that pg_settings omits while a database reports version 15."""
-_HIDING: Final = ("user", "database user", "client")
+_OVERRIDING_SOURCES: Final = ("user", "database user", "client")
 """The values of pg_settings.source that override the server's value, so that the session cannot see it."""
 
 
@@ -74,17 +74,17 @@ def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[
 
 def _locale(server: Server) -> str:
     """Return the locale options for CREATE DATABASE. The columns of pg_database vary by PostgreSQL version."""
-    own = server.value(f"SELECT to_json(d) {_OWN}")
-    provider = {"i": "icu", "b": "builtin"}.get(own.get("datlocprovider"))
-    options = {f"LC_{name}".upper(): own[f"dat{name}"] for name in ("collate", "ctype")}
+    row = server.value(f"SELECT to_json(d) {_OWN}")
+    provider = {"i": "icu", "b": "builtin"}.get(row.get("datlocprovider"))
+    options = {f"LC_{name}".upper(): row[f"dat{name}"] for name in ("collate", "ctype")}
     if server.value("SHOW server_encoding") != "UTF8":
         options = {name: re.sub(r"^([a-z]+_[A-Z]+).*", r"\1.UTF-8", value) for name, value in options.items()}
     if provider:
-        locale = own.get("datlocale") or own.get("daticulocale")
+        locale = row.get("datlocale") or row.get("daticulocale")
         options |= {
             "LOCALE_PROVIDER": provider,
             f"{provider}_LOCALE".upper(): locale,
-            "ICU_RULES": own.get("daticurules"),
+            "ICU_RULES": row.get("daticurules"),
         }
     return " ".join(f"{name} {quote_literal(value)}" for name, value in options.items() if value)
 
@@ -108,14 +108,14 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     if (there := _locale(source)) != (here := _locale(target)):
         loss = "locale" if changes_comparisons(there, here, has_citext=source.value(_HAS_CITEXT)) else ""
         yield Finding("the target database", f"it has {here}, but the source has {there}", blocks=False, loss=loss)
-    for (name,) in sorted(source.rows(_OF_LIBC)):
+    for (name,) in sorted(source.rows(_LIBC_LOCALES)):
         if (libc_order(name) or "").startswith(FOR_LIBC):
             why = "the cluster uses ICU's sort order, so some strings compare differently than with libc"
             yield Finding(f"locale {name}", why, blocks=False, loss="locale")
-    if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
+    if _VERSION in _database_defaults(target) and target.version != max(source.version, OLDEST_REPORTED):
         why = f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL behave as in that version"
         yield Finding("the target database", why, blocks=False)
-    if _own_defaults(source).get("default_transaction_read_only", "off") != "off":
+    if _database_defaults(source).get("default_transaction_read_only", "off") != "off":
         remedy = f"ALTER DATABASE {_name(target)} RESET default_transaction_read_only"
         yield Finding(
             "default_transaction_read_only", "it is migrated too", remedy, blocks=False, where="On the cluster"
@@ -145,8 +145,8 @@ def server_settings(source: Server, target: Server) -> list[Definition]:
 
     A setting is omitted if the database already sets it, or already has the same value.
     """
-    wanted = {_VERSION: str(max(source.version, OLDEST_TOLD)), **_server_values(source)}
-    present, chosen = {_VERSION: str(target.version), **_UNLISTED, **_server_values(target)}, _own_defaults(target)
+    wanted = {_VERSION: str(max(source.version, OLDEST_REPORTED)), **_server_values(source)}
+    present, chosen = {_VERSION: str(target.version), **_UNLISTED, **_server_values(target)}, _database_defaults(target)
     return [
         Definition(f"setting {name} = {value}", _setting(f"DATABASE {_name(target)}", name, value), needed=False)
         for name, value in wanted.items()
@@ -160,18 +160,18 @@ def _server_values(server: Server) -> dict[str, str | None]:
     A value is None if the user's own setting hides it and it cannot be found elsewhere.
     """
     query = "SELECT lower(name), current_setting(name), source FROM pg_settings WHERE lower(name) = ANY (%s)"
-    with server.connect_plainly() as plain:
-        rows = plain.execute(query, [_OF_SERVER]).fetchall()
-    found = {name: None if origin in _HIDING else value for name, value, origin in rows}
-    of_files = """SELECT lower(s.name), coalesce(f.setting, boot_val)
+    with server.connect_with_defaults() as plain:
+        rows = plain.execute(query, [_SERVER_SETTINGS]).fetchall()
+    found = {name: None if origin in _OVERRIDING_SOURCES else value for name, value, origin in rows}
+    file_query = """SELECT lower(s.name), coalesce(f.setting, boot_val)
         FROM pg_settings s LEFT JOIN pg_file_settings f ON lower(f.name) = lower(s.name) AND applied"""
     if None in found.values():
-        behind = ({} if server.refusal(of_files) else dict(server.rows(of_files))) | _own_defaults(server)
-        return {name: behind.get(name) if value is None else value for name, value in found.items()}
+        fallbacks = ({} if server.refusal(file_query) else dict(server.rows(file_query))) | _database_defaults(server)
+        return {name: fallbacks.get(name) if value is None else value for name, value in found.items()}
     return found
 
 
-def _own_defaults(server: Server) -> dict[str, str]:
+def _database_defaults(server: Server) -> dict[str, str]:
     query = (
         f"SELECT unnest(setconfig) FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = (SELECT d.oid {_OWN})"
     )
@@ -202,12 +202,12 @@ def own_settings(source: Server, target: Server, known: set[str]) -> Iterator[De
         yield Definition(f"setting {name} of {role or 'the database'}", _setting(whose, name, value), not superuser)
 
 
-def _setting(whose: str, name: str, value: str) -> str:
+def _setting(alter_target: str, name: str, value: str) -> str:
     values = [value]
     if name == "search_path":
         parts = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', value)
         values = [quoted.replace('""', '"') or plain.lower() for quoted, plain in parts] or [""]
-    return f"ALTER {whose} SET {quote_identifier(name)} = {', '.join(map(quote_literal, values))}"
+    return f"ALTER {alter_target} SET {quote_identifier(name)} = {', '.join(map(quote_literal, values))}"
 
 
 def rights(source: Server, target: Server) -> Iterator[Definition]:
@@ -218,9 +218,9 @@ def rights(source: Server, target: Server) -> Iterator[Definition]:
     statements += [f"REVOKE ALL ON {database} FROM PUBLIC, {quote_identifier(owner)}"] * has_grants
     granted = "SELECT grantee = 0, pg_get_userbyid(grantee), privilege_type, is_grantable"
     grants = f"{granted} FROM aclexplode((SELECT datacl {_OWN} AND cardinality(datacl) > 0))"
-    for public, grantee, right, passes in source.rows(grants):
+    for public, grantee, privilege, is_grantable in source.rows(grants):
         to = "PUBLIC" if public else quote_identifier(grantee)
-        statements.append(f"GRANT {right} ON {database} TO {to}{' WITH GRANT OPTION' * passes}")
+        statements.append(f"GRANT {privilege} ON {database} TO {to}{' WITH GRANT OPTION' * is_grantable}")
     yield Definition("the privileges on the database", "; ".join(statements))
     if (limit := source.value(f"SELECT datconnlimit {_OWN}")) >= 0:
         yield Definition("the database's CONNECTION LIMIT", f"ALTER {database} CONNECTION LIMIT {limit}", needed=False)

@@ -1,7 +1,7 @@
 """Detects changes to definitions, comments, roles and settings that were made on only one side of a migration.
 
 Logical replication does not carry these changes. The two servers can print the same definition differently, so the
-check has two steps. When the migration begins, `note_beginning` stores a digest of each of the source's definitions. At
+check has two steps. When the migration begins, `store_baseline` stores a digest of each of the source's definitions. At
 the cutover, `report_changes` finds those that have changed on the source since then, and compares only them with the
 cluster's.
 
@@ -25,7 +25,7 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
 
 KIND: Final = "definitions"
-_OF_TABLE: Final = "JOIN pg_class c ON c.oid = {}".format
+_JOIN_TABLE: Final = "JOIN pg_class c ON c.oid = {}".format
 _PARTS: Final = (
     ("CASE WHEN relkind = 'S' THEN 'sequence' WHEN relkind IN ('v', 'm') THEN 'view' ELSE 'table' END",
      "concat(pg_get_userbyid(relowner), relacl, relrowsecurity, relforcerowsecurity, pg_get_expr(relpartbound, c.oid),"
@@ -34,20 +34,20 @@ _PARTS: Final = (
      "pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'S')"),
     ("'column ' || attname || ' of'",
      "concat(format_type(atttypid, atttypmod), attnotnull, attidentity, pg_get_expr(adbin, adrelid), attacl)",
-     f"pg_attribute {_OF_TABLE('attrelid')} LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum"
+     f"pg_attribute {_JOIN_TABLE('attrelid')} LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum"
      " WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'c')"),
     ("'index ' || i.relname || ' of'", "pg_get_indexdef(indexrelid)",
-     f"pg_index {_OF_TABLE('indrelid')} JOIN pg_class i ON i.oid = indexrelid WHERE indisvalid"),
+     f"pg_index {_JOIN_TABLE('indrelid')} JOIN pg_class i ON i.oid = indexrelid WHERE indisvalid"),
     ("'constraint ' || conname || ' of'", "pg_get_constraintdef(k.oid)",
-     f"pg_constraint k {_OF_TABLE('conrelid')} WHERE contype <> 'n' AND conparentid = 0"),
+     f"pg_constraint k {_JOIN_TABLE('conrelid')} WHERE contype <> 'n' AND conparentid = 0"),
     ("'trigger ' || tgname || ' of'", "concat(pg_get_triggerdef(t.oid), tgenabled)",
-     f"pg_trigger t {_OF_TABLE('tgrelid')} WHERE NOT tgisinternal AND tgparentid = 0 AND tgname !~ '^{MOVE}'"),
+     f"pg_trigger t {_JOIN_TABLE('tgrelid')} WHERE NOT tgisinternal AND tgparentid = 0 AND tgname !~ '^{MOVE}'"),
     ("'rule ' || rulename || ' of'", "pg_get_ruledef(r.oid)",
-     f"pg_rewrite r {_OF_TABLE('ev_class')} WHERE rulename <> '_RETURN'"),
+     f"pg_rewrite r {_JOIN_TABLE('ev_class')} WHERE rulename <> '_RETURN'"),
     ("'policy ' || polname || ' of'",
      "concat(polcmd, polpermissive, polroles::regrole[],"
      " pg_get_expr(polqual, c.oid), pg_get_expr(polwithcheck, c.oid))",
-     f"pg_policy {_OF_TABLE('polrelid')} WHERE true"),
+     f"pg_policy {_JOIN_TABLE('polrelid')} WHERE true"),
 )  # fmt: skip
 """For each part of a relation, the SQL for its description, its definition, and the FROM clause that lists it."""
 _BY_NAME: Final = (
@@ -60,7 +60,7 @@ _BY_NAME: Final = (
 """The kinds of object that are compared by name only, each with its catalog and that catalog's column prefix."""
 
 
-def _is_no_member(catalog: str) -> str:
+def _not_in_extension(catalog: str) -> str:
     """Return a condition that excludes the object `c` if it belongs to an extension.
 
     Each server installs an extension from its own files.
@@ -71,7 +71,7 @@ def _is_no_member(catalog: str) -> str:
 
 def _of_users(namespace: str, catalog: str) -> str:
     schemas = f"SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|{MOVE}$)'"
-    return f"c.{namespace} IN ({schemas}) AND {_is_no_member(catalog)}"
+    return f"c.{namespace} IN ({schemas}) AND {_not_in_extension(catalog)}"
 
 
 _QUERIES: Final = (
@@ -102,7 +102,7 @@ _RIGHTS: Final = """(
     SELECT array_agg(concat_ws(' ', grantee::regrole, privilege_type, is_grantable)
         ORDER BY grantee::regrole::text COLLATE "C", privilege_type COLLATE "C", is_grantable)
     FROM aclexplode(CASE WHEN cardinality(acl) > 0 THEN acl END))"""
-_OF_DATABASE: Final = (
+_DATABASE_QUERIES: Final = (
     f"""SELECT 0, NULL, 'rights on', concat(pg_get_userbyid(datdba), {_RIGHTS})
         FROM (SELECT datdba, coalesce(datacl, acldefault('d', datdba)) AS acl
             FROM pg_database WHERE datname = current_database()) d""",
@@ -112,10 +112,10 @@ _OF_DATABASE: Final = (
         FROM (SELECT *, defaclacl AS acl FROM pg_default_acl) d""",
     f"""SELECT 0, NULL, concat('cast from ', castsource::regtype, ' to ', casttarget::regtype, ' in'),
             concat(castfunc::regprocedure, castcontext, castmethod)
-        FROM pg_cast c WHERE oid >= {FIRST_USER_OID} AND {_is_no_member("pg_cast")}""",
+        FROM pg_cast c WHERE oid >= {FIRST_USER_OID} AND {_not_in_extension("pg_cast")}""",
     f"""SELECT 0, NULL, concat('event trigger ', evtname, ' of'),
             concat(evtevent, evtfoid::regproc, evtenabled, evttags)
-        FROM pg_event_trigger c WHERE {_is_no_member("pg_event_trigger")}""",
+        FROM pg_event_trigger c WHERE {_not_in_extension("pg_event_trigger")}""",
 )
 """Like `_QUERIES`, for objects that do not have to belong to a schema."""
 
@@ -149,7 +149,7 @@ def _described(queries: Iterable[str], server: Server) -> Iterator[tuple[str, st
 
 
 _READERS: Final[dict[str, Callable[[Server], Iterator[tuple[str, str, str]]]]] = {
-    KIND: partial(_described, (*_QUERIES, *_OF_DATABASE)),
+    KIND: partial(_described, (*_QUERIES, *_DATABASE_QUERIES)),
     "comments": partial(_described, _COMMENTS),
     "roles": roles.described,
     "settings": database.described_settings,
@@ -169,7 +169,7 @@ def digests_of(server: Server) -> dict[str, _Digests]:
     return {kind: _digests(server, kind) for kind in _READERS}
 
 
-def note_beginning(connection: Connection, digests: dict[str, _Digests]) -> None:
+def store_baseline(connection: Connection, digests: dict[str, _Digests]) -> None:
     """Store the digests of the source's definitions as of the start of the migration."""
     connection.execute(f"INSERT INTO {MOVE}.defined VALUES (%s)", [json.dumps(digests)])
 
@@ -177,8 +177,8 @@ def note_beginning(connection: Connection, digests: dict[str, _Digests]) -> None
 def report_changes(sides: Sides) -> None:
     """Report objects created, altered or dropped on the source during the migration, unless the cluster matches."""
     stored = sides.target.value(f"SELECT digests FROM {MOVE}.defined")  # earlier releases did not store digests
-    beginning: dict[str, _Digests] = json.loads(stored) if stored else {KIND: {}}
-    for kind, digests in beginning.items():
+    baseline: dict[str, _Digests] = json.loads(stored) if stored else {KIND: {}}
+    for kind, digests in baseline.items():
         before, now = _flat(sides, kind, digests), _flat(sides, kind, _digests(sides.source, kind))
         changed = sorted({what for what, _ in before.items() ^ now.items()})
         here = _flat(sides, kind, _digests(sides.target, kind)) if changed else {}
@@ -206,6 +206,6 @@ def _flat(sides: Sides, kind: str, digests: _Digests) -> dict[str, str]:
     A missing table is reported by a separate error, with its own option.
     """
     if kind in (KIND, "comments"):
-        apart = (sides.there.keys() ^ sides.here.keys()) | sides.left_out.schemas
-        digests = {name: parts for name, parts in sides.left_out.others(digests).items() if name not in apart}
+        omitted = (sides.there.keys() ^ sides.here.keys()) | sides.left_out.schemas
+        digests = {name: parts for name, parts in sides.left_out.others(digests).items() if name not in omitted}
     return {f"{what} {name}": digest for name, parts in digests.items() for what, digest in parts.items()}

@@ -30,7 +30,7 @@ MIRRORED: Final = "large_objects"
 Objects at the destination may be replaced or removed only if they still match this checksum.
 """
 PIECE_BYTES: Final = 1 << 20
-_AT_ONCE: Final = 100
+_BATCH_SIZE: Final = 100
 _SNAPSHOT: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 _OBJECTS: Final = """
     SELECT m.oid, pg_get_userbyid(lomowner), description, lomacl IS NULL FROM pg_largeobject_metadata m
@@ -62,27 +62,27 @@ def obstacles(source: Server) -> Iterator[Finding]:
         yield Finding("large objects", f"they are not copied: {why}", blocks=False, loss=KIND)
 
 
-def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None:
-    """Make the large objects of `goal` equal to those of `origin`, or report a loss.
+def mirror(sides: Sides, origin: Server, destination: Server, *, at_rest: bool) -> None:
+    """Make the large objects of `destination` equal to those of `origin`, or report a loss.
 
     `at_rest` means that writes to `origin` must have stopped. Raises: 55000 if they have not.
     """
     hashes: dict[int, int] = {}
-    with origin.connect() as reader, goal.connect() as writer:
+    with origin.connect() as reader, destination.connect() as writer:
         reader.execute(_SNAPSHOT)
-        wanted = _listing(reader)
+        origin_objects = _listing(reader)
         try:
-            if wanted or sides.recall(MIRRORED):
-                hashes = _hashes(reader, wanted, wanted)
-                _update(sides, reader, writer, wanted, hashes)
+            if origin_objects or sides.recall(MIRRORED):
+                hashes = _hashes(reader, origin_objects, origin_objects)
+                _update(sides, reader, writer, origin_objects, hashes)
         except psycopg.errors.InsufficientPrivilege as error:
             sides.losses.add(KIND, f"large objects are not copied: {reason_of(error)}")
-    if at_rest and not _is_at_rest(origin, wanted, hashes):
+    if at_rest and not _writes_have_stopped(origin, origin_objects, hashes):
         hint = "Stop all writes to it, end its open transactions, and run the command again."
         raise QueryError(f"{origin.side} is still writing to large objects", "55000", hint=hint)
 
 
-def _is_at_rest(origin: Server, wanted: dict[int, _Metadata], hashes: dict[int, int]) -> bool:
+def _writes_have_stopped(origin: Server, origin_objects: dict[int, _Metadata], hashes: dict[int, int]) -> bool:
     """Whether `origin` has no open or newly committed writes to large objects.
 
     The contents are hashed again, because an in-place write changes nothing else that the owner can see.
@@ -90,13 +90,13 @@ def _is_at_rest(origin: Server, wanted: dict[int, _Metadata], hashes: dict[int, 
     if hashes:
         with origin.connect() as reader:
             reader.execute(_SNAPSHOT)
-            if _listing(reader) != wanted or _hashes(reader, hashes, wanted) != hashes:
+            if _listing(reader) != origin_objects or _hashes(reader, hashes, origin_objects) != hashes:
                 return False
-    return not origin.rows(_BEING_WRITTEN) and _listing(origin.connection) == wanted
+    return not origin.rows(_BEING_WRITTEN) and _listing(origin.connection) == origin_objects
 
 
 def _update(
-    sides: Sides, reader: Connection, writer: Connection, wanted: dict[int, _Metadata], hashes: dict[int, int]
+    sides: Sides, reader: Connection, writer: Connection, origin_objects: dict[int, _Metadata], hashes: dict[int, int]
 ) -> None:
     listing = _listing(writer)
     present = _hashes(writer, listing, listing)
@@ -108,19 +108,19 @@ def _update(
             sides.losses.add(KIND, f"large objects are not copied: {why}")
             return
         sides.remember(MIRRORED, f"{checksum:x}")
-    for some in batched(changed, _AT_ONCE, strict=False):
+    for batch in batched(changed, _BATCH_SIZE, strict=False):
         with writer.transaction():
-            for oid in some:
+            for oid in batch:
                 if oid in present:
                     writer.execute("SELECT lo_unlink(%s::oid)", [oid])
-                if oid in wanted:
-                    _copy(reader, writer, oid, wanted[oid])
+                if oid in origin_objects:
+                    _copy(reader, writer, oid, origin_objects[oid])
                 checksum ^= present.get(oid, 0) ^ hashes.get(oid, 0)
         sides.remember(MIRRORED, f"{checksum:x}")
-    copied = {oid: hashes[oid] for oid in changed if oid in wanted}
-    if changed and (_listing(writer) != wanted or _hashes(writer, copied, wanted) != copied):
+    copied = {oid: hashes[oid] for oid in changed if oid in origin_objects}
+    if changed and (_listing(writer) != origin_objects or _hashes(writer, copied, origin_objects) != copied):
         raise QueryError("the large objects differ after being copied", "55000", hint="Stop other writes to them.")
-    sides.say(f"All {len(wanted)} large objects are equal, and {len(copied)} were copied.")
+    sides.say(f"All {len(origin_objects)} large objects are equal, and {len(copied)} were copied.")
 
 
 def _default_grants(owner: str) -> frozenset[tuple[str, str, bool]]:
@@ -129,8 +129,8 @@ def _default_grants(owner: str) -> frozenset[tuple[str, str, bool]]:
 
 def _listing(connection: Connection) -> dict[int, _Metadata]:
     grants = defaultdict(set)
-    for oid, public, grantee, right, passes in connection.execute(_GRANTS):
-        grants[oid].add((right, "PUBLIC" if public else quote_identifier(grantee), passes))
+    for oid, public, grantee, privilege, is_grantable in connection.execute(_GRANTS):
+        grants[oid].add((privilege, "PUBLIC" if public else quote_identifier(grantee), is_grantable))
     found = {}
     for oid, name, comment, is_default in connection.execute(_OBJECTS):
         owner = quote_identifier(name)
@@ -141,8 +141,8 @@ def _listing(connection: Connection) -> dict[int, _Metadata]:
 def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Metadata]) -> dict[int, int]:
     """Return a hash of each object's OID, metadata and contents."""
     found = {}
-    for some in batched(oids, _AT_ONCE, strict=False):
-        for oid, digest in _digests(connection, some).items():
+    for batch in batched(oids, _BATCH_SIZE, strict=False):
+        for oid, digest in _digests(connection, batch).items():
             owner, comment, grants = listing[oid]
             described = json.dumps([oid, owner, comment, sorted(grants)]).encode()
             found[oid] = int.from_bytes(sha256(described + digest).digest())
@@ -151,11 +151,11 @@ def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Met
 
 def _digests(connection: Connection, oids: Sequence[int]) -> dict[int, bytes]:
     """Hash the contents in chunks on the server, so that they are not sent over the network."""
-    found, left, offset = dict.fromkeys(oids, b""), list(oids), 0
-    while left:
-        pieces = connection.execute(_HASHES, (offset, PIECE_BYTES, left)).fetchall()
+    found, pending, offset = dict.fromkeys(oids, b""), list(oids), 0
+    while pending:
+        pieces = connection.execute(_HASHES, (offset, PIECE_BYTES, pending)).fetchall()
         found.update((oid, sha256(found[oid] + hashed).digest()) for oid, _, hashed in pieces)
-        left, offset = [oid for oid, length, _ in pieces if length == PIECE_BYTES], offset + PIECE_BYTES
+        pending, offset = [oid for oid, length, _ in pieces if length == PIECE_BYTES], offset + PIECE_BYTES
     return found
 
 
@@ -175,6 +175,6 @@ def _copy(reader: Connection, writer: Connection, oid: int, metadata: _Metadata)
         statements.append(f"COMMENT ON {name} IS {quote_literal(comment)}")
     if grants != _default_grants(owner):
         statements.append(f"REVOKE ALL ON {name} FROM {owner}")
-        for right, to, passes in sorted(grants, key=lambda grant: (grant[1] != owner, grant)):
-            statements.append(f"GRANT {right} ON {name} TO {to}{' WITH GRANT OPTION' * passes}")
+        for privilege, to, is_grantable in sorted(grants, key=lambda grant: (grant[1] != owner, grant)):
+            statements.append(f"GRANT {privilege} ON {name} TO {to}{' WITH GRANT OPTION' * is_grantable}")
     writer.execute("; ".join(statements).encode())

@@ -43,21 +43,21 @@ class Move:
     """Migrates one database from the source to the cluster."""
 
     def __init__(self, sides: Sides) -> None:
-        self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
+        self._sides, self._source, self._target, self._echo = sides, sides.source, sides.target, sides.say
         self._progress = Progress(sides)
 
     def run(self, pg_dump: Path | None, again: Collection[str], *, data_only: bool) -> None:
         """Copy the schema and the rows, then compare both sides. `again` names the tables to copy again."""
         sides, target = self._sides, self._target
         if target.subscribes(MOVE):
-            self._say("Resuming the migration.")
+            self._echo("Resuming the migration.")
             target.rows(workspace.CREATE)
         else:
-            self._define(pg_dump, data_only=data_only)
+            self._create_schema(pg_dump, data_only=data_only)
         tables = {name: table for name, table in sides.moving().items() if table.publication}
         copied = self._subscribe(tables, again)
         self._progress.wait_for_copies()
-        self._say(f"All {len(tables)} tables are copied.")
+        self._echo(f"All {len(tables)} tables are copied.")
         workspace.restore_checks(target.connection, of_domains=False)
         if copied or not workspace.proofs(target.connection)[0]:
             target.rows("ANALYZE")
@@ -70,31 +70,31 @@ class Move:
     def _tell(self, found: Iterable[Finding]) -> None:
         """Print the findings other than losses, which are reported separately."""
         for line in lines((one for one in found if not one.loss), "Left out"):
-            self._say(line)
+            self._echo(line)
 
-    def _define(self, pg_dump: Path | None, *, data_only: bool) -> None:
+    def _create_schema(self, pg_dump: Path | None, *, data_only: bool) -> None:
         sides, source, target = self._sides, self._source, self._target
-        found = [*obstacles.of_server(source), *obstacles.of_tables(source, sides.there, sides.left_out)]
+        found = [*obstacles.check_server(source), *obstacles.of_tables(source, sides.there, sides.left_out)]
         refuse(found)
-        refuse(obstacles.of_cluster(source, target))
+        refuse(obstacles.check_cluster(source, target))
         refuse([*obstacles.of_other_moves(source), *obstacles.of_database(target, sides.there, data_only=data_only)])
         found += [*roles.notes(source, target), *database.notes(source, target)]
         self._tell(found)
         report(found, sides.losses)
         sides.check_losses("Nothing was copied.")
-        defined = drift.digests_of(source)  # before pg_dump runs, so that no change is missed
+        baseline = drift.digests_of(source)  # before pg_dump runs, so that no change is missed
         source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")  # left by an abandoned migration
         if data_only:
-            wanted = database.server_settings(source, target)
+            definitions = database.server_settings(source, target)
         else:
-            wanted = schema.definitions(source, target, pg_dump, sides.left_out)
+            definitions = schema.definitions(source, target, pg_dump, sides.left_out)
         with target.connection.transaction():
             target.connection.execute(f"{workspace.DROP}; {workspace.CREATE}")
-            failures = schema.define(target.connection, wanted)
+            failures = schema.define(target.connection, definitions)
             refuse(() if sides.skip_errors else failures, "Nothing was changed. Use --skip-errors to migrate the rest.")
             report(failures, sides.losses)
             sides.check_losses("Nothing was copied.")
-            drift.note_beginning(target.connection, defined)
+            drift.store_baseline(target.connection, baseline)
             target.connection.execute(
                 f"CREATE SUBSCRIPTION {MOVE} CONNECTION '' PUBLICATION {MOVE}, {INSERTS}"
                 f" WITH (connect = false, slot_name = {sides.slot})".encode()
@@ -102,7 +102,7 @@ class Move:
         sides.remember(RETURNED, "")
         sides.remember(large_objects.MIRRORED, "")
         self._tell(failures)
-        self._say(f"Created {len(wanted) - len(failures)} roles and objects.")
+        self._echo(f"Created {len(definitions) - len(failures)} roles and objects.")
         sides.read_tables()
 
     # ---- copying ---------------------------------------------------------------------------------
@@ -126,16 +126,16 @@ class Move:
             self._publish(kept)
             target.rows(f"{alter} REFRESH PUBLICATION")
             workspace.unwatch(target, leaving)
-        if returning := sorted(leaving & tables.keys()):
-            self._say(f"Copying {listed(returning)} again.")
-        if waiting := tables.keys() - relations_of(target, _SUBSCRIBED.format("srsubstate = 'r'")).keys():
-            self._make_room(waiting, tables.keys() - kept.keys())
+        if recopied := sorted(leaving & tables.keys()):
+            self._echo(f"Copying {listed(recopied)} again.")
+        if uncopied := tables.keys() - relations_of(target, _SUBSCRIBED.format("srsubstate = 'r'")).keys():
+            self._make_room(uncopied, tables.keys() - kept.keys())
         self._publish(tables)
         if not source.has_slot(sides.slot):
             source.rows("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [sides.slot])
         target.rows(f"{alter} ENABLE")
         target.rows(f"{alter} REFRESH PUBLICATION")
-        return bool(waiting)
+        return bool(uncopied)
 
     def _make_room(self, waiting: Collection[str], new: Collection[str]) -> None:
         """Prepare the `waiting` tables for their initial copy, and empty those that are `new` to the subscription."""
@@ -157,7 +157,7 @@ class Move:
         for publication, actions in _ACTIONS.items():
             if not source.rows("SELECT FROM pg_publication WHERE pubname = %s", [publication]):
                 source.rows(f"CREATE PUBLICATION {publication} WITH (publish = '{actions}'{generated})")
-            present = {name for name, its in published.items() if publication in its}
+            present = {name for name, publications in published.items() if publication in publications}
             wanted = {name for name, table in tables.items() if table.publication == publication}
             if wanted != present:
                 change = f"SET TABLE {only(sorted(wanted))}" if wanted else f"DROP TABLE {only(present)}"
@@ -175,25 +175,25 @@ class Move:
             try:
                 comparison.create_slot()
             except QueryError as error:
-                self._say(f"Note: --finish will read all rows while writes are stopped: {error.message}.")
+                self._echo(f"Note: --finish will read all rows while writes are stopped: {error.message}.")
                 return
-        before, suspects = math.inf, set[str]()
+        previous_seconds, suspects = math.inf, set[str]()
         while True:
             began = time.monotonic()
             sides.read_tables()
             tables = {name: table for name, table in sides.there.items() if name in names}
-            wrong = comparison.run(tables)
+            differing = comparison.run(tables)
             # DDL is not isolated by snapshots, so a table counts as different only if it differs twice.
             hint = "Stop writing to them on the cluster, and run the migration with --copy-again TABLE."
-            rows.refuse_differences({name: wrong[name] for name in suspects & wrong.keys()}, hint)
+            rows.raise_on_differences({name: differing[name] for name in suspects & differing.keys()}, hint)
             names -= {name for name in tables.keys() - comparison.proofs.keys() if not tables[name].identified}
-            suspects |= wrong.keys()
+            suspects |= differing.keys()
             seconds = time.monotonic() - began
-            if not names & wrong.keys() and not SHORT_ROUND_SECONDS < seconds < GAIN * before:
+            if not names & differing.keys() and not SHORT_ROUND_SECONDS < seconds < GAIN * previous_seconds:
                 break
-            before = seconds
+            previous_seconds = seconds
         moving = sides.there.keys() & sides.here.keys()
-        self._say(f"{len(comparison.proofs)} of {len(moving)} tables are equal on both sides.")
-        self._tell(obstacles.of_identities(sides.there[name] for name in sorted(moving - names)))
+        self._echo(f"{len(comparison.proofs)} of {len(moving)} tables are equal on both sides.")
+        self._tell(obstacles.check_replica_identities(sides.there[name] for name in sorted(moving - names)))
         if seconds > LONG_ROUND_SECONDS:
-            self._say(f"Losing ground: at this load, the cutover would take about {seconds:.0f} s or more.")
+            self._echo(f"Losing ground: at this load, the cutover would take about {seconds:.0f} s or more.")

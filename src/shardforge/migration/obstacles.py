@@ -40,19 +40,19 @@ _FUNCTIONS: Final = """
         'pg_logical_slot_peek_changes', 'pg_replication_slot_advance')"""
 
 
-def of_server(source: Server) -> Iterator[Finding]:
+def check_server(source: Server) -> Iterator[Finding]:
     """Check that the source and its user meet the requirements for logical replication."""
     if source.version < OLDEST_VERSION:
         yield Finding("the source", f"it is older than PostgreSQL {OLDEST_VERSION}")
     elif source.value("SELECT pg_is_in_recovery()"):
         yield Finding("the source", "it is a standby, so it cannot create publications")
     else:
-        settings = list(_of_settings(source))
+        settings = list(_check_settings(source))
         yield from settings
-        yield from _of_user(source, tries_slot=not settings)
+        yield from _check_user(source, tries_slot=not settings)
 
 
-def _of_settings(source: Server) -> Iterator[Finding]:
+def _check_settings(source: Server) -> Iterator[Finding]:
     is_superuser = source.value("SHOW is_superuser") == "on"
 
     def needed(name: str, value: object) -> Finding:
@@ -76,7 +76,7 @@ def _of_settings(source: Server) -> Iterator[Finding]:
             yield needed(name, wanted)
 
 
-def _of_user(source: Server, *, tries_slot: bool) -> Iterator[Finding]:
+def _check_user(source: Server, *, tries_slot: bool) -> Iterator[Finding]:
     user, database = map(quote_identifier, source.rows("SELECT current_user, current_database()")[0])
     if why := source.refusal(f"CREATE PUBLICATION {_TRIAL}"):
         yield Finding("a publication", why, f"GRANT CREATE ON DATABASE {database} TO {user}")
@@ -95,10 +95,10 @@ def _of_user(source: Server, *, tries_slot: bool) -> Iterator[Finding]:
         remedy = remedy if lacks_right and not member else ""
         yield Finding("a replication connection", reason_of(error), remedy, blocks=not (lacks_right and member))
     else:
-        yield from _of_plugin(source) if tries_slot else ()
+        yield from _check_plugin(source) if tries_slot else ()
 
 
-def _of_plugin(source: Server) -> Iterator[Finding]:
+def _check_plugin(source: Server) -> Iterator[Finding]:
     slot = f"pg_create_logical_replication_slot('{_TRIAL}_' || pg_backend_pid(), '{PLUGIN}', true)"
     try:
         source.connection.execute(
@@ -119,16 +119,16 @@ def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> 
         "To skip it, use --exclude-table or --exclude-schema",
     )
     relations = left_out.others({quote_qualified(*row[:2]): row for row in source.rows(_RIGHTS)})
-    for name, (schema, _, owner, owns, uses, reads, filtered, counts) in relations.items():
-        what = f"{'sequence' if counts else 'table'} {name}"
+    for name, (schema, _, owner, owns, has_usage, can_select, filtered, is_sequence) in relations.items():
+        what = f"{'sequence' if is_sequence else 'table'} {name}"
         if not owns and name in tables and tables[name].publication:
             yield Finding(what, f"only its owner can publish it. {other}", f"GRANT {quote_identifier(owner)} TO {user}")
-        elif not (uses and reads):
-            right = f"SELECT ON {name}" if uses else f"USAGE ON SCHEMA {quote_identifier(schema)}"
-            yield Finding(what, f"the user cannot read it. {other}", f"GRANT {right} TO {user}")
+        elif not (has_usage and can_select):
+            privilege = f"SELECT ON {name}" if has_usage else f"USAGE ON SCHEMA {quote_identifier(schema)}"
+            yield Finding(what, f"the user cannot read it. {other}", f"GRANT {privilege} TO {user}")
         elif filtered:
             yield Finding(what, f"row security hides rows from the user. {other}", f"ALTER ROLE {user} BYPASSRLS")
-    yield from of_identities(tables.values())
+    yield from check_replica_identities(tables.values())
     undumped = f"SELECT oid::regclass::text FROM pg_class WHERE oid IN ({UNDUMPED})"
     for kind, noun, loss in (("r", "table", "its rows are not migrated"), ("S", "sequence", "its value is reset")):
         for (name,) in source.rows(f"{undumped} AND relkind = '{kind}'"):
@@ -139,7 +139,7 @@ def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> 
         yield Finding(f"{kind} {name}", "it is not migrated", blocks=False, loss="replication")
 
 
-def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:
+def check_replica_identities(tables: Iterable[Table]) -> Iterator[Finding]:
     """Report the tables whose changes are not fully replicated."""
     for table in tables:
         what, alter = f"table {table.name}", f"ALTER TABLE {table.name}"
@@ -155,7 +155,7 @@ def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:
             yield Finding(what, f"without a replica identity, {why} while writes are stopped", remedy, blocks=False)
 
 
-def of_cluster(source: Server, cluster: Server) -> Iterator[Finding]:
+def check_cluster(source: Server, cluster: Server) -> Iterator[Finding]:
     """Check that the cluster user can create a subscription, and that its node can reach the source."""
     if why := subscription_refusal(cluster, source.dsn_with_password):
         yield Finding("the cluster's subscription", why)

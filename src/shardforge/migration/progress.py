@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.migration.servers import BRIEF_SECONDS, PATIENCE_SECONDS, POLL_SECONDS
+from shardforge.migration.servers import PATIENCE_SECONDS, POLL_SECONDS, TRANSIENT_SECONDS
 from shardforge.migration.sides import Sides
 from shardforge.sql.catalog.replication.moves import MOVE
 
@@ -20,7 +20,7 @@ The source is polled more often. Polling the cluster slows the worker that appli
 """
 SAY_SECONDS: Final = 5.0
 TREND_SECONDS: Final = 10.0
-LOSS_SECONDS: Final = 2.0
+LAG_GROWTH_SECONDS: Final = 2.0
 """The migration is reported as losing ground if its lag grows by this amount within TREND_SECONDS."""
 
 _STATE: Final = f"""
@@ -30,12 +30,12 @@ _COPIES: Final = f"""
     SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*),
         (SELECT coalesce(sum(tuples_processed), 0) FROM pg_stat_progress_copy WHERE datname = current_database())
     FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = '{MOVE}'"""
-_AWAY: Final = re.compile("could not connect|was lost|does not answer|is active for|terminating connection")
+_UNREACHABLE: Final = re.compile("could not connect|was lost|does not answer|is active for|terminating connection")
 _REMEDIES: Final = {
     "row-level security|permission denied|max_wal_senders|slots are in use": "Run --check to see what to fix.",
     "encoding": "Fix that text on the source.",
     "transaction_memory": "Raise sql.transaction_memory, or skip that transaction with --copy-again TABLE.",
-    _AWAY.pattern: "Every node must be able to reach the source with the same connection string.",
+    _UNREACHABLE.pattern: "Every node must be able to reach the source with the same connection string.",
     "": "Remove the cause, or add --copy-again TABLE or --exclude-table TABLE.",
 }
 
@@ -56,9 +56,9 @@ class State(NamedTuple):
 class History:
     """Tracks the subscription's state over time, to detect persistent errors and growing lag."""
 
-    def __init__(self, patience: float) -> None:
-        """`patience` is the number of seconds for which the source may be unreachable."""
-        self._patience = patience
+    def __init__(self, unreachable_timeout: float) -> None:
+        """`unreachable_timeout` is the number of seconds for which the source may be unreachable."""
+        self._unreachable_timeout = unreachable_timeout
         self._failing_since: dict[tuple[int, bool], float] = {}
         self._lags: deque[tuple[float, float]] = deque()
 
@@ -69,9 +69,9 @@ class History:
         if state.error is None:
             self._failing_since.clear()
         elif not state.working:
-            away = bool(_AWAY.search(state.error))
-            since = self._failing_since.setdefault((state.ready, away), now)
-            if now - since >= (self._patience if away else BRIEF_SECONDS):
+            is_unreachable = bool(_UNREACHABLE.search(state.error))
+            since = self._failing_since.setdefault((state.ready, is_unreachable), now)
+            if now - since >= (self._unreachable_timeout if is_unreachable else TRANSIENT_SECONDS):
                 raise _failure("the subscription fails repeatedly", state.error)
             return f"Waiting: {state.error}"
         if state.ready < state.tables:
@@ -84,7 +84,7 @@ class History:
         while len(lags) > 1 and now - lags[1][0] >= TREND_SECONDS:
             lags.popleft()
         then, before = lags[0]
-        if now - then < TREND_SECONDS or lag - before < LOSS_SECONDS:
+        if now - then < TREND_SECONDS or lag - before < LAG_GROWTH_SECONDS:
             return f"Replicating: {lag:.1f} s behind."
         return (
             f"Losing ground: {lag:.0f} s behind, up from {before:.0f} s."
@@ -102,10 +102,10 @@ def _failure(message: str, cause: str) -> QueryError:
 class Progress:
     """Waits for the subscription to copy tables or catch up, and prints status lines meanwhile."""
 
-    def __init__(self, sides: Sides, patience: float = PATIENCE_SECONDS) -> None:
-        self._sides, self._history = sides, History(patience)
+    def __init__(self, sides: Sides, unreachable_timeout: float = PATIENCE_SECONDS) -> None:
+        self._sides, self._history = sides, History(unreachable_timeout)
         self._is_copied = False
-        self._said_at, self._said = time.monotonic(), ""
+        self._reported_at, self._last_line = time.monotonic(), ""
 
     def flush(self) -> str:
         """Flush the source's WAL, including asynchronous commits, and return an LSN after those commits."""
@@ -123,14 +123,14 @@ class Progress:
 
     def _wait(self, is_reached: Callable[[], bool]) -> None:
         while True:
-            line, asked_at = self._history.line(self._state(), time.monotonic()), time.monotonic()
-            while time.monotonic() - asked_at < ASK_SECONDS:
+            line, polled_at = self._history.line(self._state(), time.monotonic()), time.monotonic()
+            while time.monotonic() - polled_at < ASK_SECONDS:
                 if self._is_copied and is_reached():
                     return
                 time.sleep(POLL_SECONDS)
-            if asked_at - self._said_at > SAY_SECONDS and line != self._said:
+            if polled_at - self._reported_at > SAY_SECONDS and line != self._last_line:
                 self._sides.say(line)
-                self._said_at, self._said = asked_at, line
+                self._reported_at, self._last_line = polled_at, line
 
     def _state(self) -> State:
         target = self._sides.target

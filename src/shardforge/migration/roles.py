@@ -74,14 +74,14 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     why = "the role already exists on the cluster, with different privileges"
     for name in sorted(both):
         if other := [word for word in there[name] if word not in here[name]]:
-            yield _here(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} {' '.join(other)}")
+            yield _cluster_finding(f"role {name}", why, f"ALTER ROLE {quote_identifier(name)} {' '.join(other)}")
     wanted, present = _memberships(source), _memberships(target)
     for role, member in sorted(wanted.keys() | present.keys()):
         options = wanted.get((role, member))
         if member in both and (role in here or role not in there) and options != present.get((role, member)):
             remedy = f"REVOKE {quote_identifier(role)} FROM {quote_identifier(member)}"
             remedy += f"; {_grant(source, role, member, options)}" if options else ""
-            yield _here(f"membership of {member} in {role}", why, remedy)
+            yield _cluster_finding(f"membership of {member} in {role}", why, remedy)
 
 
 def described(server: Server) -> Iterator[tuple[str, str, str]]:
@@ -98,7 +98,7 @@ def described(server: Server) -> Iterator[tuple[str, str, str]]:
         yield name, PASSWORD, verifier if verifier.startswith("SCRAM") else ""
 
 
-def _here(what: str, why: str, remedy: str) -> Finding:
+def _cluster_finding(what: str, why: str, remedy: str) -> Finding:
     return Finding(what, why, remedy, blocks=False, where="On the cluster", loss="roles")
 
 

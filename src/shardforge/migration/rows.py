@@ -24,8 +24,8 @@ type Values = Mapping[str, str | None]
 
 SAY_SECONDS: Final = 5.0
 _PIECE_BYTES: Final = 1 << 20
-_KEYS_AT_ONCE: Final = 1000
-_DELETES_AT_ONCE: Final = 100_000
+_KEYS_PER_QUERY: Final = 1000
+_DELETE_BATCH_ROWS: Final = 100_000
 _ESCAPES: Final = str.maketrans(
     {sign: f"\\{letter}" for sign, letter in zip("\\\b\f\n\r\t\v", "\\bfnrtv", strict=True)}
 )
@@ -78,13 +78,13 @@ def hashes_by_key(connection: Connection, table: Table, keys: Collection[tuple[s
     """The hashes of the rows that have these keys."""
     key, found = table.key, set[int]()
     assert key is not None, "the table must have a key"
-    names = ", ".join(f"c{place}" for place in range(len(key.columns)))
+    names = ", ".join(f"c{position}" for position in range(len(key.columns)))
     same = " AND ".join(
-        f"t.{quote_identifier(column.name)} {key.operators[place]} u.c{place}::{column.type}"
-        for place, column in enumerate(key.columns)
+        f"t.{quote_identifier(column.name)} {key.operators[position]} u.c{position}::{column.type}"
+        for position, column in enumerate(key.columns)
     )
-    for some in batched(keys, _KEYS_AT_ONCE, strict=False):
-        arrays = (psycopg.sql.quote(list(values), connection) + "::text[]" for values in zip(*some, strict=True))
+    for batch in batched(keys, _KEYS_PER_QUERY, strict=False):
+        arrays = (psycopg.sql.quote(list(values), connection) + "::text[]" for values in zip(*batch, strict=True))
         found.update(map(_hash, _lines(connection, table, f"JOIN unnest({', '.join(arrays)}) u ({names}) ON {same}")))
     return found
 
@@ -120,7 +120,7 @@ def differing(source: Connection, target: Connection, tables: Collection[Table],
     return {name: (there, here) for name, (there, here) in found.items() if there != here}
 
 
-def refuse_differences(found: Differences, hint: str) -> None:
+def raise_on_differences(found: Differences, hint: str) -> None:
     """Raise 55000 if any table differs."""
     if found:
         lines = (
@@ -130,7 +130,7 @@ def refuse_differences(found: Differences, hint: str) -> None:
         raise QueryError("the digests of some tables differ", "55000", detail="\n  ".join(lines), hint=hint)
 
 
-def drop_unproved_checks(connection: Connection, tables: Collection[str]) -> list[Check]:
+def drop_not_valid_checks(connection: Connection, tables: Collection[str]) -> list[Check]:
     """Drop the NOT VALID constraints that existing rows of these tables might violate.
 
     An inherited constraint is dropped from the table that defines it.
@@ -158,16 +158,16 @@ def empty(connection: Connection, table: Table) -> None:
             connection.execute(f"TRUNCATE ONLY {table.name}".encode())
     except psycopg.errors.FeatureNotSupported:  # a foreign key references the table
         key = ", ".join(quote_identifier(column.name) for one in table.keys[:1] for column in one.columns) or "ctid"
-        some = f"SELECT {key} FROM ONLY {table.name} LIMIT {_DELETES_AT_ONCE}"
-        deleted = _DELETES_AT_ONCE
-        while deleted >= _DELETES_AT_ONCE:
+        some = f"SELECT {key} FROM ONLY {table.name} LIMIT {_DELETE_BATCH_ROWS}"
+        deleted = _DELETE_BATCH_ROWS
+        while deleted >= _DELETE_BATCH_ROWS:
             deleted = connection.execute(f"DELETE FROM ONLY {table.name} WHERE ({key}) IN ({some})".encode()).rowcount
 
 
-def copy(origin: Connection, goal: Connection, table: Table, clauses: str = "") -> None:
-    """Append a table's rows from `origin` to the same table in `goal`."""
+def copy(origin: Connection, destination: Connection, table: Table, clauses: str = "") -> None:
+    """Append a table's rows from `origin` to the same table in `destination`."""
     columns = f"({', '.join(map(quote_identifier, table.written))})" if table.written else ""
-    with goal.cursor().copy(f"COPY {table.name} {columns} FROM STDIN".encode()) as writer:
+    with destination.cursor().copy(f"COPY {table.name} {columns} FROM STDIN".encode()) as writer:
         piece = bytearray()
         for line in _lines(origin, table, clauses):
             piece += line
@@ -183,7 +183,7 @@ def copy_again(origin: Connection, goal: Connection, table: Table) -> None:
     with goal.transaction():
         if goal.execute(fires, [table.name]).fetchall():  # only if needed, since some owners may not set this
             goal.execute("SET LOCAL session_replication_role = replica")
-        checks = drop_unproved_checks(goal, [table.name])
+        checks = drop_not_valid_checks(goal, [table.name])
         empty(goal, table)
         copy(origin, goal, table)
         for check in checks:

@@ -39,10 +39,10 @@ def definitions(source: Server, target: Server, pg_dump: Path | None, selection:
     ]
 
 
-def define(connection: Connection, wanted: list[Definition]) -> list[Finding]:
+def define(connection: Connection, objects: list[Definition]) -> list[Finding]:
     """Create the objects in the connection's open transaction, and return a finding for each one that fails."""
     failures = []
-    for what, statements, needed in wanted:
+    for what, statements, needed in objects:
         try:
             with connection.transaction():
                 connection.execute(statements.encode())
@@ -83,7 +83,7 @@ def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list
     leave_out += [f"--exclude-schema={name}" for name in sorted(selection.schemas)]
     leave_out += [f"--exclude-table={name}" for name in sorted(selection.relations)]
     command = [
-        _program(source, pg_dump),
+        _find_pg_dump(source, pg_dump),
         "--schema-only",
         *leave_out,
         "--encoding=UTF8",
@@ -100,13 +100,13 @@ def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list
     ]
 
 
-def _program(source: Server, given: Path | None) -> str:
+def _find_pg_dump(source: Server, given: Path | None) -> str:
     """Find a pg_dump that is new enough to read the source: `given`, else the one on PATH, else an installed one."""
-    wanted = source.version
+    min_version = source.version
     installed = [str(path) for pattern in _INSTALLED for path in sorted(Path("/").glob(pattern[1:]))]
     for program in [str(given)] if given else filter(None, [shutil.which("pg_dump"), *installed]):
-        said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
-        if (version := re.search(r"\d+", said)) and int(version[0]) >= wanted:
+        output = subprocess.run([program, "--version"], capture_output=True, text=True, check=False).stdout
+        if (version := re.search(r"\d+", output)) and int(version[0]) >= min_version:
             return program
-    message = f"could not find pg_dump version {wanted} or later on this machine"
+    message = f"could not find pg_dump version {min_version} or later on this machine"
     raise QueryError(message, "58P01", hint="Install PostgreSQL's client programs, or use --pg-dump.")

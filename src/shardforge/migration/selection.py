@@ -67,8 +67,8 @@ class Selection(NamedTuple):
 def _matching(kind: str, patterns: Collection[str], spellings: dict[str, list[str]]) -> frozenset[str]:
     found: set[str] = set()
     for pattern in patterns:
-        some = {name for name, ways in spellings.items() if any(fnmatchcase(way, pattern) for way in ways)}
-        if not (some := {pattern} & spellings.keys() or some):
+        matches = {name for name, variants in spellings.items() if any(fnmatchcase(way, pattern) for way in variants)}
+        if not (matches := {pattern} & spellings.keys() or matches):
             raise QueryError(f'no {kind} matches "{pattern}"', "42704")
-        found |= some
+        found |= matches
     return frozenset(found)

@@ -24,7 +24,7 @@ SOURCE: Final = "the source"
 
 PATIENCE_SECONDS: Final = 120.0
 """The maximum time to wait for a server that was reachable earlier to come back."""
-BRIEF_SECONDS: Final = 15.0
+TRANSIENT_SECONDS: Final = 15.0
 """The maximum time to retry transient errors. A cluster that cannot reach the source returns such errors too."""
 RETRY_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.02
@@ -78,11 +78,11 @@ class Server:
 
     def connect(self, **more: Any) -> Connection:
         """Open an additional connection with the migration's settings."""
-        connection = self.connect_plainly(prepare_threshold=None, **more)
+        connection = self.connect_with_defaults(prepare_threshold=None, **more)
         connection.execute(f"{_SETTINGS}; {UNHINDERED}")
         return connection
 
-    def connect_plainly(self, **more: Any) -> Connection:
+    def connect_with_defaults(self, **more: Any) -> Connection:
         """Open a connection with the default settings that an application would get."""
         return libpq.connect(
             self.dsn,
@@ -134,9 +134,9 @@ class Server:
                 cursor = self.connection.execute(text.encode(), parameters)
                 return cursor.fetchall() if cursor.description is not None else []
             except psycopg.Error as error:
-                lasting = not is_passing(error.sqlstate)
-                patience = PATIENCE_SECONDS if self.connection.closed else 0 if lasting else BRIEF_SECONDS
-                if time.monotonic() - began >= patience:
+                is_permanent = not is_passing(error.sqlstate)
+                timeout = PATIENCE_SECONDS if self.connection.closed else 0 if is_permanent else TRANSIENT_SECONDS
+                if time.monotonic() - began >= timeout:
                     raise error_of(error, self.side) from None
             time.sleep(RETRY_SECONDS)
 
@@ -171,7 +171,7 @@ class Server:
 
     def drop_slot(self, name: str) -> None:
         """Drop a slot if it exists, first waiting briefly for a recently stopped consumer to disconnect."""
-        deadline = time.monotonic() + BRIEF_SECONDS
+        deadline = time.monotonic() + TRANSIENT_SECONDS
         while (
             active := self.value("SELECT active FROM pg_replication_slots WHERE slot_name = %s", [name])
         ) is not None:

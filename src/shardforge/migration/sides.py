@@ -21,7 +21,7 @@ from shardforge.migration.tables import Table, relations_of, tables_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
 
-_SEQUENCES_AT_ONCE: Final = 100
+_SEQUENCES_PER_QUERY: Final = 100
 
 
 class Sides:
@@ -38,7 +38,7 @@ class Sides:
         accept: Collection[str] = (),
     ) -> None:
         """`skip_errors` skips objects that cannot be created. `accept` lists the kinds of loss that the user allows."""
-        self.losses, self._told = Losses(accept), 0
+        self.losses, self._printed_losses = Losses(accept), 0
         self.source, self.target, self.say, self.skip_errors = source, target, say, skip_errors
         self.slot = source.slot_name(MOVE)
         self._stored = Selection.decoded(self.recall("left_out"))
@@ -53,9 +53,9 @@ class Sides:
     def check_losses(self, hint: str = "") -> None:
         """Print newly found losses that the user has accepted. Raises LossError if any loss is not accepted."""
         self.losses.check(hint)
-        for loss in self.losses.accepted[self._told :]:
+        for loss in self.losses.accepted[self._printed_losses :]:
             self.say(f"Left out: {loss.what}.")
-        self._told = len(self.losses.accepted)
+        self._printed_losses = len(self.losses.accepted)
 
     def recall(self, name: str) -> str:
         """Return the value that an earlier command stored with `remember`, or ""."""
@@ -90,41 +90,41 @@ class Sides:
             found[quote_qualified(schema, name)].add(publication)
         return found
 
-    def _of_both(self, origin: Server, goal: Server, kind: str, at_origin: str = "true") -> list[str]:
+    def _common_relations(self, origin: Server, destination: Server, kind: str, at_origin: str = "true") -> list[str]:
         wanted = self.left_out.others(relations_of(origin, f"relkind = '{kind}' AND {at_origin}"))
-        present = relations_of(goal, f"relkind = '{kind}'") if wanted else {}
+        present = relations_of(destination, f"relkind = '{kind}'") if wanted else {}
         return [name for name in wanted if name in present]
 
-    def set_sequences(self, origin: Server, goal: Server) -> int:
-        """Copy the current sequence values from `origin` to `goal`, and return the number of sequences."""
-        names = self._of_both(origin, goal, "S")
-        for some in batched(names, _SEQUENCES_AT_ONCE, strict=False):
-            reads = (f"SELECT {quote_literal(name)}, last_value, is_called FROM {name}" for name in some)
-            goal.rows(
+    def set_sequences(self, origin: Server, destination: Server) -> int:
+        """Copy the current sequence values from `origin` to `destination`, and return the number of sequences."""
+        names = self._common_relations(origin, destination, "S")
+        for batch in batched(names, _SEQUENCES_PER_QUERY, strict=False):
+            reads = (f"SELECT {quote_literal(name)}, last_value, is_called FROM {name}" for name in batch)
+            destination.rows(
                 "SELECT setval(a::regclass, b, c) FROM unnest(%s::text[], %s::int8[], %s::bool[]) u (a, b, c)",
                 list(map(list, zip(*origin.rows(" UNION ALL ".join(reads)), strict=True))),
             )
         return len(names)
 
-    def refresh_views(self, origin: Server, goal: Server) -> None:
+    def refresh_views(self, origin: Server, destination: Server) -> None:
         """Refresh the materialized views, which are not replicated.
 
         A view that depends on a newer view fails at first and succeeds in a later pass.
         """
-        left = self._of_both(origin, goal, "m", "relispopulated")
-        as_usual = "SET LOCAL search_path = DEFAULT; SET LOCAL timezone = DEFAULT; SET LOCAL row_security = on"
-        while left:
+        pending = self._common_relations(origin, destination, "m", "relispopulated")
+        default_settings = "SET LOCAL search_path = DEFAULT; SET LOCAL timezone = DEFAULT; SET LOCAL row_security = on"
+        while pending:
             failures = {}
-            for name in left:
+            for name in pending:
                 try:
-                    goal.rows(f"{as_usual}; REFRESH MATERIALIZED VIEW {name}")
+                    destination.rows(f"{default_settings}; REFRESH MATERIALIZED VIEW {name}")
                 except QueryError as error:
                     failures[name] = error.message
-            if len(failures) == len(left):
+            if len(failures) == len(pending):
                 for name, why in failures.items():
                     self.losses.add("views", f"materialized view {name} could not be refreshed: {why}")
                 return
-            left = list(failures)
+            pending = list(failures)
 
 
 def only(tables: Collection[str]) -> str:

@@ -31,7 +31,7 @@ _HEAD: Final = re.compile(r'table ((?:"[^"]*+"|[^":])++): (\w+):')
 _FIELD: Final = re.compile(
     rf""" (?:(old-key|new-tuple):|({_NAME})\[(?:"[^"]*+"|[^":])++:(?:B?((?:'[^']*+')++)|(\S++)))"""
 )
-_WORDS: Final = {"null": None, "true": "t", "false": "f"}
+_LITERALS: Final = {"null": None, "true": "t", "false": "f"}
 
 
 class Snapshot(NamedTuple):
@@ -74,7 +74,7 @@ def parse(line: str) -> Change:
         elif text:
             row[name] = text[1:-1].replace("''", "'")
         else:
-            row[name] = old.get(name) if word == "unchanged-toast-datum" else _WORDS.get(word, word)
+            row[name] = old.get(name) if word == "unchanged-toast-datum" else _LITERALS.get(word, word)
     return Change([quote_qualified(*map(_unquoted, names)) for names in _TABLE.findall(head[1])], head[2], old, new)
 
 

@@ -21,7 +21,7 @@ from shardforge.errors import QueryError
 from shardforge.migration import drift, large_objects, rows, workspace
 from shardforge.migration.comparison import Comparison
 from shardforge.migration.progress import Progress
-from shardforge.migration.servers import BRIEF_SECONDS
+from shardforge.migration.servers import TRANSIENT_SECONDS
 from shardforge.migration.sides import Sides, unsubscription
 from shardforge.migration.tables import Table
 from shardforge.migration.way_back import RETURNED, WayBack
@@ -29,7 +29,7 @@ from shardforge.sql.catalog.replication.moves import INSERTS, MOVE, comparison_s
 
 LOCK_SECONDS: Final = 5
 STAY: Final = "The application must not switch. It can resume on the source."
-UNSURE: Final = "The application must not switch yet, and its writes must remain stopped. Run --finish again."
+ADVICE_UNSURE: Final = "The application must not switch yet, and its writes must remain stopped. Run --finish again."
 GO: Final = "The data is complete, so the application may switch to ShardForge anyway. Run the command again."
 
 
@@ -37,8 +37,8 @@ class Switch:
     """Performs the cutover."""
 
     def __init__(self, sides: Sides, verdict: Callable[[str], None]) -> None:
-        """`verdict` is called at each stage with the advice to print on failure: `STAY`, `UNSURE` or `GO`."""
-        self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
+        """`verdict` is called at each stage with the advice to print on failure: `STAY`, `ADVICE_UNSURE` or `GO`."""
+        self._sides, self._source, self._target, self._echo = sides, sides.source, sides.target, sides.say
         self._verdict, self._has_ended = verdict, False
 
     def finish(self, again: Collection[str], reverse_dsn: str | None) -> None:
@@ -51,16 +51,16 @@ class Switch:
                 self._switch(again, reverse_dsn)
             else:
                 check_finished(self._sides)
-                self._note_end()
-                self._say("The migration was already finished, so the databases are not compared.")
+                self._mark_finished()
+                self._echo("The migration was already finished, so the databases are not compared.")
                 if reverse_dsn:
                     WayBack(self._sides).open_later(reverse_dsn)
         finally:
             if self._has_ended:
-                self._tidy()
+                self._clean_up()
         self._sides.check_losses("The migration is finished.")
 
-    def _switch(self, again: Collection[str], reverse_dsn: str | None) -> None:
+    def _switch(self, recopy: Collection[str], reverse_dsn: str | None) -> None:
         self._verdict(STAY)
         tables, way_back = self._sides.moving(), WayBack(self._sides)
         way_back.close()  # left by an interrupted cutover
@@ -68,58 +68,58 @@ class Switch:
         drift.report_changes(self._sides)
         self._sides.check_losses("Make the same changes on the cluster.")
         with way_back.opened(reverse_dsn) if reverse_dsn else nullcontext():
-            comparison = self._compare(tables, again)
+            comparison = self._compare(tables, recopy)
             large_objects.mirror(self._sides, self._source, self._target, at_rest=True)
             self._sides.check_losses("The migration is not finished.")
             sequences = self._sides.set_sequences(self._source, self._target)
             if reverse_dsn:
-                way_back.keep_changes()
+                way_back.create_reverse_slot()
             comparison.check_rest(tables)
-            self._end()
-            self._say(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
-        self._say("The application may switch to ShardForge now.")
+            self._commit_cutover()
+            self._echo(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
+        self._echo("The application may switch to ShardForge now.")
 
-    def _note_end(self) -> None:
+    def _mark_finished(self) -> None:
         self._has_ended = True
         self._verdict(GO)
 
-    def _tidy(self) -> None:
+    def _clean_up(self) -> None:
         """Do the remaining work that the application does not have to wait for."""
         for slot in (comparison_slot(self._sides.slot), self._sides.slot):
             self._source.drop_slot(slot)
         self._source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")
         self._sides.refresh_views(self._source, self._target)
 
-    def _compare(self, tables: dict[str, Table], again: Collection[str]) -> Comparison:
+    def _compare(self, tables: dict[str, Table], recopy: Collection[str]) -> Comparison:
         sides = self._sides
-        comparison = Comparison(sides, Progress(sides, BRIEF_SECONDS))
+        comparison = Comparison(sides, Progress(sides, TRANSIENT_SECONDS))
         if not comparison.has_slot:
-            self._say("No earlier comparison is available, so all rows will be read.")
-        if wrong := comparison.run(tables, at_rest=True):
+            self._echo("No earlier comparison is available, so all rows will be read.")
+        if differing := comparison.run(tables, at_rest=True):
             published = sides.published()
-            followed = {name: wrong[name] for name in wrong if published[name] == {MOVE} and name not in again}
+            followed = {name: differing[name] for name in differing if published[name] == {MOVE} and name not in recopy}
             hint = "Stop all writes to both sides. If a table still differs, add --copy-again TABLE."
-            rows.refuse_differences(followed, hint)
+            rows.raise_on_differences(followed, hint)
             comparison.check_rest(tables)  # otherwise the subscription could reapply changes that the copy includes
-            for name in wrong:
-                self._say(f"Copying {name} again.")
+            for name in differing:
+                self._echo(f"Copying {name} again.")
                 rows.copy_again(self._source.connection, self._target.connection, tables[name])
-            left = tables if comparison.has_slot else {name: tables[name] for name in wrong}
-            rows.refuse_differences(comparison.run(left, at_rest=True), hint)
+            to_recheck = tables if comparison.has_slot else {name: tables[name] for name in differing}
+            rows.raise_on_differences(comparison.run(to_recheck, at_rest=True), hint)
         return comparison
 
-    def _end(self) -> None:
+    def _commit_cutover(self) -> None:
         connection = self._target.connection
         try:
             with connection.transaction():
                 connection.execute(f"SET LOCAL lock_timeout = '{LOCK_SECONDS}s'".encode())
                 workspace.remove(connection)
                 connection.execute(unsubscription(MOVE).encode())
-                self._verdict(UNSURE)
+                self._verdict(ADVICE_UNSURE)
         except psycopg.errors.LockNotAvailable:
             hint = "Find it in pg_stat_activity, end it, and run --finish again."
             raise QueryError("an open transaction in the cluster has locked a table", "55P03", hint=hint) from None
-        self._note_end()
+        self._mark_finished()
 
 
 def check_finished(sides: Sides) -> None:

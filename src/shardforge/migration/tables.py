@@ -117,8 +117,8 @@ def tables_of(server: Server) -> dict[str, Table]:
         columns[oid][str(number)] = Column(number, *facts)
     keys: dict[int, list[Key]] = defaultdict(list)
     immediate: dict[int, list[bool]] = defaultdict(list)
-    for oid, name, numbers, classes, primary, chosen, at_once, plain in server.rows(_INDEXES, [oids]):
-        immediate[oid].append(at_once)
+    for oid, name, numbers, classes, primary, chosen, is_immediate, plain in server.rows(_INDEXES, [oids]):
+        immediate[oid].append(is_immediate)
         operators = tuple(f"OPERATOR({quote_identifier(schemas.get(one, 'pg_catalog'))}.=)" for one in classes.split())
         parts = tuple(columns[oid][number] for number in numbers.split()[: len(operators)]) if plain else ()
         if parts and all(part.not_null and part.generated in sent for part in parts):
@@ -134,7 +134,7 @@ def tables_of(server: Server) -> dict[str, Table]:
             tuple(keys[oid]),
             identity,
             can_be_full=all(column.generated != "v" for column in columns[oid].values()),
-            skips_conflicts=all(at_once and not has_rules for at_once in immediate[oid]),
+            skips_conflicts=all(is_immediate and not has_rules for is_immediate in immediate[oid]),
             can_be_logged=oid not in need_unlogged,
         )
         for oid, schema, name, storage, logged, identity, has_rules in tables

@@ -30,7 +30,7 @@ class Trial:
     def __init__(self, source: Server, left_out: Selection) -> None:
         self._source, self._left_out = source, left_out
         self._tables = left_out.others(tables_of(source))
-        self.found = [*obstacles.of_server(source), *obstacles.of_tables(source, self._tables, left_out)]
+        self.found = [*obstacles.check_server(source), *obstacles.of_tables(source, self._tables, left_out)]
         self.wanted = self.made = 0
         """The number of roles and objects on the source, and the number that could be created."""
 
@@ -38,25 +38,25 @@ class Trial:
         """Create the database on an empty node. With `skips`, an object that cannot be created is not blocking."""
         source, name = self._source, self._source.connection.info.dbname
         name = f"{name[:50]}_trial" if database.exists(scratch, name) else name
-        of_locale = database.create(source, scratch, name, anyhow=True)
+        locale_findings = database.create(source, scratch, name, anyhow=True)
         with closing(database.connect(scratch, name)) as trial:
             self.found += [*roles.notes(source, cluster or trial), *database.notes(source, trial)]
             try:
-                wanted = schema.definitions(source, trial, pg_dump, self._left_out)
+                objects = schema.definitions(source, trial, pg_dump, self._left_out)
             except QueryError as error:
                 self.found.append(Finding("the schema", f"{error.message}. {error.hint}".rstrip(". ")))
                 return
             with trial.connection.transaction():
-                failures = schema.define(trial.connection, wanted)
-            self.wanted, self.made = len(wanted), len(wanted) - len(failures)
-            self.found += [one._replace(blocks=one.blocks and not skips) for one in of_locale + failures]
-            told, made = {one.what for one in self.found if one.blocks}, tables_of(trial)
-            tables = [table for name, table in self._tables.items() if name in made and f"table {name}" not in told]
+                failures = schema.define(trial.connection, objects)
+            self.wanted, self.made = len(objects), len(objects) - len(failures)
+            self.found += [one._replace(blocks=one.blocks and not skips) for one in locale_findings + failures]
+            blocked, made = {one.what for one in self.found if one.blocks}, tables_of(trial)
+            tables = [table for name, table in self._tables.items() if name in made and f"table {name}" not in blocked]
             self.found += self._try_rows(trial, tables)
 
     def _try_rows(self, trial: Server, tables: Collection[Table]) -> Iterator[Finding]:
         source = self._source
-        rows.drop_unproved_checks(trial.connection, [table.name for table in tables])
+        rows.drop_not_valid_checks(trial.connection, [table.name for table in tables])
         trial.rows("SET session_replication_role = replica")
         always_converts = source.value("SHOW server_encoding") in ("UTF8", "LATIN1")
         for table in tables:
@@ -75,7 +75,7 @@ class Trial:
 
     def try_cluster(self, cluster: Server, name: str, *, data_only: bool) -> None:
         """Test the cluster's connection to the source, and check the database `name` if it already exists."""
-        self.found += obstacles.of_cluster(self._source, cluster)
+        self.found += obstacles.check_cluster(self._source, cluster)
         if database.exists(cluster, name):
             with closing(database.connect(cluster, name)) as target:
                 if target.subscribes(MOVE):
@@ -83,7 +83,7 @@ class Trial:
                 self.found += obstacles.of_database(target, self._tables, data_only=data_only)
         self.found += obstacles.of_other_moves(self._source)
 
-    def try_way_back(self, dsn: str | None, *, needed: bool) -> None:
+    def try_rollback(self, dsn: str | None, *, needed: bool) -> None:
         """Test that the source can connect to the cluster as a subscriber."""
         if why := obstacles.subscription_refusal(self._source, dsn):
             self.found.append(Finding("rollback", f"{why}. {NEEDS}", blocks=needed))

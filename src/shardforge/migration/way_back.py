@@ -17,7 +17,7 @@ import psycopg
 from shardforge.errors import QueryError
 from shardforge.migration import drift, large_objects, rows
 from shardforge.migration.findings import listed
-from shardforge.migration.servers import BRIEF_SECONDS, POLL_SECONDS, reason_of
+from shardforge.migration.servers import POLL_SECONDS, TRANSIENT_SECONDS, reason_of
 from shardforge.migration.sides import Sides, only, unsubscription
 
 REVERSE: Final = "shardforge_reverse"
@@ -39,7 +39,7 @@ class WayBack:
     """Manages the reverse subscription, through which the old database replicates from the cluster."""
 
     def __init__(self, sides: Sides) -> None:
-        self._sides, self._source, self._target, self._say = sides, sides.source, sides.target, sides.say
+        self._sides, self._source, self._target, self._echo = sides, sides.source, sides.target, sides.say
         self._slot = sides.target.slot_name(REVERSE)
         self._tables = {name: table for name, table in sides.there.items() if name in sides.here}
 
@@ -47,8 +47,8 @@ class WayBack:
     def opened(self, dsn: str) -> Iterator[None]:
         """Create a disabled subscription on entry, and enable it on exit.
 
-        The `with` body must create the slot, for example by calling `keep_changes`. On failure, the subscription, slot
-        and publication are removed.
+        The `with` body must create the slot, for example by calling `create_reverse_slot`. On failure, the
+        subscription, slot and publication are removed.
         """
         here = [self._sides.here[name] for name in self._tables if self._sides.here[name].logged]
         tables = f"FOR TABLE {only([table.name for table in here])}" if here else ""
@@ -62,7 +62,7 @@ class WayBack:
             self._target.drop_slot(self._slot)  # first, in case the source is unreachable
             self.close()
             raise
-        self._say("The old database is replicating from this cluster.")
+        self._echo("The old database is replicating from this cluster.")
 
     def _subscribe(self, dsn: str) -> None:
         """Create the subscription, which connects immediately.
@@ -82,22 +82,22 @@ class WayBack:
             )
             raise QueryError(message, error.sqlstate or "08006", hint=hint) from None
 
-    def keep_changes(self) -> None:
+    def create_reverse_slot(self) -> None:
         """Create the slot that retains the cluster's changes from now on. Both sides must be equal at this point."""
         self._target.rows("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self._slot])
 
     def open_later(self, dsn: str) -> None:
         """Start reverse replication when the cluster may already have been written to since the cutover."""
         if self._is_open():
-            self._say("The old database is replicating from this cluster.")
+            self._echo("The old database is replicating from this cluster.")
             return
         self.close()
         with self.opened(dsn), self._target.connect(replication="database") as reader:
             reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
             reader.execute(f"CREATE_REPLICATION_SLOT {self._slot} LOGICAL pgoutput USE_SNAPSHOT".encode())
             logged = [table for table in self._tables.values() if table.logged]
-            for name in rows.differing(self._source.connection, reader, logged, self._say):
-                self._say(f"Copying {name} back, because it has changed since the cutover.")
+            for name in rows.differing(self._source.connection, reader, logged, self._echo):
+                self._echo(f"Copying {name} back, because it has changed since the cutover.")
                 rows.copy_again(reader, self._source.connection, self._tables[name])
 
     def _is_open(self) -> bool:
@@ -119,33 +119,33 @@ class WayBack:
             raise QueryError(f"the old database has no table {listed(missing)}", "42P01", hint=hint)
         drift.report_additions(sides)
         sides.check_losses("Create it there.")
-        follows = self._is_open() and self._catch_up()
-        if not follows:
-            self._say("The old database is not replicating from this cluster. If it should be, check its log.")
+        is_replicating = self._is_open() and self._catch_up()
+        if not is_replicating:
+            self._echo("The old database is not replicating from this cluster. If it should be, check its log.")
         tables = {name: sides.here[name] for name in self._tables}
-        wrong = rows.differing(source.connection, target.connection, tables.values(), self._say)
-        allowed = {*again, *(name for name, table in tables.items() if follows and not table.logged)}
+        differing = rows.differing(source.connection, target.connection, tables.values(), self._echo)
+        allowed = {*again, *(name for name, table in tables.items() if is_replicating and not table.logged)}
         hint = "Stop all writes to both sides. --back --copy-again TABLE replaces the old database's rows."
-        rows.refuse_differences({name: wrong[name] for name in wrong if name not in allowed}, hint)
-        if not follows:
+        rows.raise_on_differences({name: differing[name] for name in differing if name not in allowed}, hint)
+        if not is_replicating:
             self.close()  # otherwise it might resume and reapply changes that a copy includes
-        for name in wrong:
-            self._say(f"Copying {name} back.")
+        for name in differing:
+            self._echo(f"Copying {name} back.")
             rows.copy_again(target.connection, source.connection, tables[name])
-        copied = [tables[name] for name in wrong]
-        rows.refuse_differences(rows.differing(source.connection, target.connection, copied, self._say), hint)
+        copied = [tables[name] for name in differing]
+        rows.raise_on_differences(rows.differing(source.connection, target.connection, copied, self._echo), hint)
         large_objects.mirror(sides, target, source, at_rest=True)
         sides.check_losses()
         sequences = sides.set_sequences(target, source)
         sides.remember(RETURNED, "on")
-        self._say(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
+        self._echo(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
 
     def hand_over(self) -> None:
         """Drop the subscription after `compare`. Idempotent."""
         self.close()
         if self._source.value("SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only'"):
-            self._say("Note: default_transaction_read_only is still enabled on the source.")
-        self._say("The application may switch back to PostgreSQL now.")
+            self._echo("Note: default_transaction_read_only is still enabled on the source.")
+        self._echo("The application may switch back to PostgreSQL now.")
         self._sides.refresh_views(self._target, self._source)
         self._sides.check_losses()
 
@@ -155,14 +155,14 @@ class WayBack:
         Returns False if the subscriber stays disconnected or fails repeatedly.
         """
         position = self._target.value("SELECT pg_current_wal_lsn()::text")
-        away_since: dict[str, float] = {}
-        said_at = time.monotonic()
+        inactive_since: dict[str, float] = {}
+        reported_at = time.monotonic()
         while found := self._target.rows(_SENDING, [position, self._slot]):
             [(active, confirmed, reached)], now = found, time.monotonic()
-            if reached or (not active and now - away_since.setdefault(confirmed, now) > BRIEF_SECONDS):
+            if reached or (not active and now - inactive_since.setdefault(confirmed, now) > TRANSIENT_SECONDS):
                 return bool(reached)
-            if now - said_at > rows.SAY_SECONDS:
-                self._say(f"Waiting: the old database is at {confirmed} of {position}.")
-                said_at = now
+            if now - reported_at > rows.SAY_SECONDS:
+                self._echo(f"Waiting: the old database is at {confirmed} of {position}.")
+                reported_at = now
             time.sleep(5 * POLL_SECONDS)
         return False

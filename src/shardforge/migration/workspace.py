@@ -21,7 +21,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.migration.rows import drop_unproved_checks, hash_of
+from shardforge.migration.rows import drop_not_valid_checks, hash_of
 from shardforge.migration.servers import TEXT_FORMS, Connection, Server
 from shardforge.migration.tables import Table, relations_of, with_descendants
 from shardforge.sql.catalog.replication.moves import DROP_TRIGGERS, MOVE
@@ -51,11 +51,11 @@ _FUNCTIONS: Final = f"""
     END$$"""
 _WHEN: Final = "FOR EACH STATEMENT WHEN (pg_catalog.current_setting('application_name')"
 _NOTE_ROWS: Final = f"{_WHEN} = '{MOVE}') EXECUTE FUNCTION {MOVE}.note_rows()"
-_OF_ALL: Final = {
+_COMMON_TRIGGERS: Final = {
     f"{MOVE}_stranger": "INSERT OR UPDATE OR DELETE OR TRUNCATE ON {}"
     f" {_WHEN} <> '{MOVE}') EXECUTE FUNCTION {MOVE}.note_stranger()"
 }
-_OF_KEYLESS: Final = _OF_ALL | {
+_KEYLESS_TRIGGERS: Final = _COMMON_TRIGGERS | {
     f"{MOVE}_insert": f"INSERT ON {{}} REFERENCING NEW TABLE new_rows {_NOTE_ROWS}",
     f"{MOVE}_update": f"UPDATE ON {{}} REFERENCING OLD TABLE old_rows NEW TABLE new_rows {_NOTE_ROWS}",
     f"{MOVE}_delete": f"DELETE ON {{}} REFERENCING OLD TABLE old_rows {_NOTE_ROWS}",
@@ -102,7 +102,7 @@ def remove(connection: Connection) -> None:
 def postpone_checks(connection: Connection, tables: Collection[str]) -> None:
     """Drop the NOT VALID constraints so that they cannot fail a copy, and save them for `restore_checks`."""
     with connection.transaction():
-        for check in drop_unproved_checks(connection, tables):
+        for check in drop_not_valid_checks(connection, tables):
             connection.execute(f"INSERT INTO {MOVE}.checks VALUES (%s, %s)", check)
 
 
@@ -125,19 +125,19 @@ def watch(target: Server, tables: Mapping[str, Table]) -> None:
     present: dict[int, set[str]] = defaultdict(set)
     for oid, name in target.rows("SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled = 'A'"):
         present[oid].add(name)
-    here, upwards = relations_of(target, "relkind IN ('r', 'p')"), "SELECT inhrelid, inhparent FROM pg_inherits"
+    here, parents_query = relations_of(target, "relkind IN ('r', 'p')"), "SELECT inhrelid, inhparent FROM pg_inherits"
     # A statement fires only the triggers of the table that it names, which can be an ancestor.
-    watched = with_descendants((here[name] for name in tables), target.rows(upwards))
+    watched = with_descendants((here[name] for name in tables), target.rows(parents_query))
     work = []
     for name, oid in here.items():
-        wanted = _OF_KEYLESS if name in tables and tables[name].key is None else _OF_ALL
-        if oid in watched and wanted.keys() - present[oid]:
-            made = "".join(
+        triggers = _KEYLESS_TRIGGERS if name in tables and tables[name].key is None else _COMMON_TRIGGERS
+        if oid in watched and triggers.keys() - present[oid]:
+            create_triggers = "".join(
                 f"CREATE OR REPLACE TRIGGER {trigger} AFTER {text.format(name)};"
                 f" ALTER TABLE ONLY {name} ENABLE ALWAYS TRIGGER {trigger}; "
-                for trigger, text in wanted.items()
+                for trigger, text in triggers.items()
             )
-            work.append(f"{made}INSERT INTO {MOVE}.disturbed VALUES ({oid})")
+            work.append(f"{create_triggers}INSERT INTO {MOVE}.disturbed VALUES ({oid})")
     for statements in [_FUNCTIONS, *work] if work else ():  # taking one lock at a time avoids deadlock with the applier
         target.rows(statements)
 
@@ -146,7 +146,7 @@ def unwatch(target: Server, tables: Collection[str]) -> None:
     """Drop the triggers of tables that are about to be copied. Otherwise they would record every copied row."""
     watched = relations_of(target, f"c.oid IN (SELECT tgrelid FROM pg_trigger WHERE tgname ~ '^{MOVE}')")
     for name in watched.keys() & tables:
-        target.rows("; ".join(f"DROP TRIGGER IF EXISTS {trigger} ON {name}" for trigger in _OF_KEYLESS))
+        target.rows("; ".join(f"DROP TRIGGER IF EXISTS {trigger} ON {name}" for trigger in _KEYLESS_TRIGGERS))
 
 
 def disturbed(connection: Connection) -> set[int]:

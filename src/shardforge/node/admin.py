@@ -30,7 +30,7 @@ from shardforge.node.reports import STATUS
 from shardforge.node.standby import StandbyOperations
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
-from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Method
+from shardforge.rpc.calls import LONG_CALL_SECONDS, NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import TrustLevel
 from shardforge.shard.host.quarantine import accept_loss
@@ -52,11 +52,11 @@ LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
 SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, SPLIT_SECONDS)
-MERGE = Method("shard.merge", ShardId, ShardId, PATIENT_SECONDS)
-MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, PATIENT_SECONDS)
+MERGE = Method("shard.merge", ShardId, ShardId, LONG_CALL_SECONDS)
+MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, LONG_CALL_SECONDS)
 SCATTER = Method("shard.scatter", tuple[str, str, str], tuple[int, int])
-ACCEPT_LOSS = Method("shard.accept_loss", ShardId, NOTHING, PATIENT_SECONDS, since=ClusterVersion.V0_7)
-END_QUARANTINE = Method("shard.end_quarantine", ShardId, NOTHING, PATIENT_SECONDS, since=ClusterVersion.V0_7)
+ACCEPT_LOSS = Method("shard.accept_loss", ShardId, NOTHING, LONG_CALL_SECONDS, since=ClusterVersion.V0_7)
+END_QUARANTINE = Method("shard.end_quarantine", ShardId, NOTHING, LONG_CALL_SECONDS, since=ClusterVersion.V0_7)
 ALIVE_SECONDS = 3 * ROUND_SECONDS
 
 
@@ -103,15 +103,15 @@ class Operations:
             try:
                 answer = await self._calls.to(controller_node, STATUS, b"")
             except DatabaseError:
-                return self._own_status(None)
+                return self._local_status(None)
             status: dict[str, Any] = json.loads(answer)
             return status
         controller = self._lifecycle.controller
         if controller is None:
-            return self._own_status(controller_node)
+            return self._local_status(controller_node)
         nodes = [member.id for member in present(controller.members)]
-        problems, jobs = await asyncio.gather(controller.tick_now(), asyncio.gather(*map(self._jobs_of, nodes)))
-        return self._own_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
+        problems, jobs = await asyncio.gather(controller.poll_now(), asyncio.gather(*map(self._jobs_of, nodes)))
+        return self._local_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
         """Fetch the status of a node's background jobs, or None on failure.
@@ -127,15 +127,15 @@ class Operations:
     async def _on_jobs(self, _nothing: None) -> list[JobStatus]:
         return self._host.jobs.statuses()
 
-    async def status_for_stranger(self, standing: TrustLevel, _body: bytes) -> bytes:
+    async def status_for_cli(self, trust_level: TrustLevel, _body: bytes) -> bytes:
         """Return the status document for the command line. Only an operator sees row keys and backup locations."""
         status = await self.status()
-        return json.dumps(for_anybody(status) if standing is TrustLevel.UNKNOWN else status).encode()
+        return json.dumps(for_anybody(status) if trust_level is TrustLevel.UNKNOWN else status).encode()
 
     async def locks(self) -> dict[str, Any]:
         """Report the holder and the waiters of each lock. Raises DatabaseError."""
-        answer = await self._calls.to_controller(LOCKS, b"")
-        return cast("dict[str, Any]", json.loads(answer))
+        response = await self._calls.to_controller(LOCKS, b"")
+        return cast("dict[str, Any]", json.loads(response))
 
     async def leave(self, node: NodeId) -> None:
         """Start draining a node. It has left once `status` no longer lists it. Raises DatabaseError."""
@@ -169,10 +169,10 @@ class Operations:
 
         Raises QueryError 42704, ConsensusError.
         """
-        here = self._host.find(shard)
-        if here is not None and here.led_term:
+        replica = self._host.find(shard)
+        if replica is not None and replica.led_term:
             return self._host.node
-        return self._require().sight_of(shard).leader
+        return self._require_controller().overview_of(shard).leader
 
     def known(self) -> Known:
         """Count the unhealthy shards that this node knows about.
@@ -181,7 +181,7 @@ class Operations:
         """
         controller_node = self._peering.controller_node()
         if self._lifecycle.controller is not None or controller_node is None:
-            return counts(self._own_status(controller_node))
+            return counts(self._local_status(controller_node))
         book = self._peering.book
         wanted = copies_wanted(self._live.now.replication.factor, machine_count(book.members), book.machines_ever)
         groups = [replica.group for replica in self._host.live]
@@ -203,35 +203,35 @@ class Operations:
         return json.dumps(await run_preemptible(lock_view.document, instance)).encode()
 
     async def _on_leave(self, node: NodeId) -> None:
-        await self._require().drain(node)
+        await self._require_controller().drain(node)
 
     async def _on_decommission(self, node: NodeId) -> None:
-        await self._require().decommission(node)
+        await self._require_controller().decommission(node)
 
-    async def _on_split(self, asked: tuple[ShardId, bytes]) -> ShardId:
-        (shard, at), controller, instance = asked, self._require(), self._instance()
-        controller.map.check_divisible(shard)
+    async def _on_split(self, request: tuple[ShardId, bytes]) -> ShardId:
+        (shard, at), controller, instance = request, self._require_controller(), self._instance()
+        controller.map.check_splittable(shard)
         if instance is None:
             raise self._not_serving()
         await check_boundary(instance.catalog, at)
         return await controller.splitting.split(shard, at or None)
 
     async def _on_merge(self, shard: ShardId) -> ShardId:
-        return await self._require().merging.merge(shard)
+        return await self._require_controller().merging.merge(shard)
 
-    async def _on_move(self, asked: tuple[ShardId, NodeId, NodeId]) -> None:
-        await self._require().moves.move(*asked)
+    async def _on_move(self, request: tuple[ShardId, NodeId, NodeId]) -> None:
+        await self._require_controller().moves.move(*request)
 
-    async def _on_scatter(self, asked: tuple[str, str, str]) -> tuple[int, int]:
-        controller, instance = self._require(), self._instance()
-        if asked[2] and instance is not None:
-            return controller.moves.scatter(shard_view.shards_of(instance, *asked))
+    async def _on_scatter(self, request: tuple[str, str, str]) -> tuple[int, int]:
+        controller, instance = self._require_controller(), self._instance()
+        if request[2] and instance is not None:
+            return controller.moves.scatter(shard_view.shards_of(instance, *request))
         return controller.moves.scatter(None)
 
     async def _on_accept_loss(self, shard: ShardId) -> None:
-        controller = self._require()
-        controller.sight_of(shard)
-        problems = (await controller.tick_now()).get(shard, {})
+        controller = self._require_controller()
+        controller.overview_of(shard)
+        problems = (await controller.poll_now()).get(shard, {})
         nodes = sorted(node for node, problem in problems.items() if problem.startswith(QUARANTINED))
         if not nodes:
             raise QueryError(f"shard {shard} is not quarantined", "55000")
@@ -244,7 +244,7 @@ class Operations:
         except OSError as error:
             raise failure(error, f"end the quarantine of shard {shard}") from error
 
-    def _require(self) -> ClusterController:
+    def _require_controller(self) -> ClusterController:
         controller = self._lifecycle.controller
         if controller is None:
             raise self._not_serving()
@@ -255,7 +255,7 @@ class Operations:
 
     # ---- the document ----------------------------------------------------------------------------
 
-    def _own_status(
+    def _local_status(
         self,
         controller_node: NodeId | None,
         problems: Problems | None = None,
@@ -267,7 +267,7 @@ class Operations:
         members = self._peering.book.members if controller is None else present(controller.members)
         if controller is not None:
             problems = controller.health.problems if problems is None else problems
-            seen = {sight.descriptor.id: _sighted(sight, problems) for sight in controller.shards()}
+            seen = {overview.descriptor.id: _reported_status(overview, problems) for overview in controller.shards()}
             shards = [seen.get(shard.id) or _unreported(shard) for shard in controller.map.shards]
         else:
             shards = [self._shard_status(replica) for replica in host.replicas]
@@ -351,7 +351,7 @@ def _unreported(shard: ShardDescriptor) -> ShardStatus:
     return ShardStatus(shard.id, shard.span, None, 0, 0, 0, ConfState(), {}, 0)
 
 
-def _sighted(shard: ShardOverview, problems: Problems) -> ShardStatus:
+def _reported_status(shard: ShardOverview, problems: Problems) -> ShardStatus:
     return ShardStatus(
         shard.descriptor.id,
         shard.descriptor.span,

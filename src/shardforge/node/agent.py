@@ -42,7 +42,7 @@ from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import Age, VersionState
 
-BELIEF_SECONDS = 3.0
+CONTROLLER_TRUST_SECONDS = 3.0
 """How long a node without the meta shard assumes that the node that last polled it is still the controller."""
 
 REPORT = Method("poll", Poll, NodeReport, 1.0)
@@ -78,7 +78,7 @@ class NodeAgent:
         self._is_exposed = is_exposed(live.now.cluster)
         self._written: VersionState | None = version
         """The version state on disk. None after a failed write, whose outcome is unknown."""
-        self._keeping_version = asyncio.Lock()
+        self._version_lock = asyncio.Lock()
         self.book = AddressBook(0, NodeId(0), [])
         self._host = host = services.host
         self.events = EventLog(host.node)
@@ -93,8 +93,8 @@ class NodeAgent:
         """This node's configured locality."""
         self.on_book: Callable[[], None] = lambda: None
         """Called when a controller sends a newer book. This is how a non-voting node learns of a new controller."""
-        self._asked_at = 0.0
-        self._made_at = clock.monotonic_ns() / 1e9
+        self._polled_at = 0.0
+        self._started_at = clock.monotonic_ns() / 1e9
         known = directory.identity
         nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
         self.learn(AddressBook(0, NodeId(0), nodes, [NodeId(node) for node in known.observers]))
@@ -154,17 +154,17 @@ class NodeAgent:
 
     def learn(self, book: AddressBook) -> None:
         """Adopt an address book."""
-        here = self._host.node
+        local_node = self._host.node
         before = dict(self.book.nodes)
         self.book = book
         for node, address in book.nodes:
-            if node != here and before.get(node) != address:
+            if node != local_node and before.get(node) != address:
                 self.network.set_address(node, address)
-        for node in before.keys() - dict(book.nodes).keys() - {here}:
+        for node in before.keys() - dict(book.nodes).keys() - {local_node}:
             self.network.forget(node)
-        machine = book.machines.get(here, here)
+        machine = book.machines.get(local_node, local_node)
         self._host.fetch.siblings = [
-            node for node, _ in book.nodes if node != here and book.machines.get(node, node) == machine
+            node for node, _ in book.nodes if node != local_node and book.machines.get(node, node) == machine
         ]
 
     async def keep(self) -> None:
@@ -187,11 +187,11 @@ class NodeAgent:
 
     async def keep_version(self) -> None:
         """Persist the book's cluster version, and only then activate it. Raises StorageError."""
-        async with self._keeping_version:
+        async with self._version_lock:
             book, directory = self.book, self._directory
             if not book.term:  # the book did not come from a controller
                 return
-            state = self.version.after_hearing(book.cluster_version, book.proposed_version, book.age)
+            state = self.version.after_address_book(book.cluster_version, book.proposed_version, book.age)
             if isinstance(directory, MemoryDisk):
                 directory.version = state
             elif state != self._written:
@@ -205,14 +205,14 @@ class NodeAgent:
         meta = self._host.find_meta()
         if meta is not None and self._host.node in meta.group.members.voters:
             return meta.group.lead
-        if self._clock.monotonic_ns() / 1e9 - self._asked_at < BELIEF_SECONDS:
+        if self._clock.monotonic_ns() / 1e9 - self._polled_at < CONTROLLER_TRUST_SECONDS:
             return self.book.controller
         return None
 
     @property
-    def unasked_seconds(self) -> float:
+    def seconds_since_poll(self) -> float:
         """The seconds since a controller last polled this node, or since it started if none has."""
-        return self._clock.monotonic_ns() / 1e9 - max(self._asked_at, self._made_at)
+        return self._clock.monotonic_ns() / 1e9 - max(self._polled_at, self._started_at)
 
     # ---- requests from the controller ------------------------------------------------------------
 
@@ -226,7 +226,7 @@ class NodeAgent:
         if book is None:
             return self.report()
         if book.term >= self.book.term:  # a former controller's poll may arrive late
-            self._asked_at = self._clock.monotonic_ns() / 1e9
+            self._polled_at = self._clock.monotonic_ns() / 1e9
         if book.age > self.book.age:
             self.learn(book)
             self.on_book()
@@ -237,12 +237,12 @@ class NodeAgent:
         report = self.report()
         return replace(report, shards=report.meta_shard) if poll.edition and poll.edition == report.edition else report
 
-    async def _on_create(self, wanted: list[ShardDescriptor]) -> None:
+    async def _on_create(self, shards: list[ShardDescriptor]) -> None:
         """Create empty replicas of the shards that this node lacks. Raises StorageError."""
-        here = {replica.id for replica in self._host.replicas}
-        if left := [shard.id for shard in wanted if shard.id in self._host.lost]:
-            raise StorageError(f"damaged replicas of shards {left} are still here", "55000")
-        missing = [shard for shard in wanted if shard.id not in here and not shard.voters]
+        local_ids = {replica.id for replica in self._host.replicas}
+        if damaged := [shard.id for shard in shards if shard.id in self._host.lost]:
+            raise StorageError(f"damaged replicas of shards {damaged} are still here", "55000")
+        missing = [shard for shard in shards if shard.id not in local_ids and not shard.voters]
         for shard in missing:
             if any(replica.descriptor.span.overlaps(*_bounds(shard)) for replica in self._host.live):
                 # A local replica has yet to apply the split, which will create this one.
@@ -261,7 +261,7 @@ class NodeAgent:
 
     async def _on_drop(self, drops: list[Drop]) -> None:
         """Delete replicas that were removed from their groups, or whose shards were merged. Raises StorageError."""
-        kept: StorageError | None = None
+        refusal: StorageError | None = None
         for drop in drops:
             replica = self._host.find(drop.shard)
             if replica is None:
@@ -269,26 +269,26 @@ class NodeAgent:
                     await self._remove(drop.shard)
                 continue
             if drop.heir != NOBODY:
-                if not self._absorbed(drop):
-                    kept = StorageError(f"shard {drop.shard} still holds its keys here", "55000")
+                if not self._can_drop_merged(drop):
+                    refusal = StorageError(f"shard {drop.shard} still holds its keys here", "55000")
                     continue
             elif replica.machine.applied > drop.index:
-                kept = StorageError(f"shard {drop.shard} was given to this node again", "55000")
+                refusal = StorageError(f"shard {drop.shard} was given to this node again", "55000")
                 continue
             await self._remove(drop.shard, ended=drop.heir != NOBODY)
             log.info("the replica of shard %d was removed", drop.shard)
-        if kept is not None:
-            raise kept
+        if refusal is not None:
+            raise refusal
 
-    def _absorbed(self, drop: Drop) -> bool:
+    def _can_drop_merged(self, drop: Drop) -> bool:
         """Whether the replica of a merged shard can be deleted.
 
         It can once a local replica has durably recorded the merge, or if this node has no replica of the absorbing
         shard.
         """
-        having = [one for one in self._host.replicas if drop.shard in one.descriptor.absorbed]
-        if having:
-            return all(replica.recorded for replica in having)
+        absorbers = [one for one in self._host.replicas if drop.shard in one.descriptor.absorbed]
+        if absorbers:
+            return all(replica.recorded for replica in absorbers)
         return self._host.find(drop.heir) is None
 
     async def _remove(self, shard: ShardId, *, ended: bool = False) -> None:
@@ -297,9 +297,9 @@ class NodeAgent:
         try:
             await self._remove_files(shard, damage, ended=ended)
         except OSError as error:  # the request is repeated until the disk works again
-            kept = failure(error, f"remove the replica of shard {shard}")
-            self._host.lost[shard] = damage or DamageError(kept.message)
-            raise kept from error
+            storage_error = failure(error, f"remove the replica of shard {shard}")
+            self._host.lost[shard] = damage or DamageError(storage_error.message)
+            raise storage_error from error
         self._host.lost.pop(shard, None)
 
     async def _remove_files(self, shard: ShardId, damage: DamageError | None, *, ended: bool) -> None:
@@ -310,12 +310,12 @@ class NodeAgent:
         if not ended:
             # Do this first. Otherwise the node that created the cluster, once it has no shards left, would create a
             # new, empty cluster at its next start.
-            await self._blocking.run(directory.found_no_more)
+            await self._blocking.run(directory.clear_founder)
         if damage is None:
             await self._blocking.run(lambda: directory.remove_shard(shard))
         else:
-            kept = await self._blocking.run(lambda: directory.put_aside(shard, str(damage)))
-            log.info("the damaged files of shard %d are in %s", shard, kept)
+            saved_path = await self._blocking.run(lambda: directory.put_aside(shard, str(damage)))
+            log.info("the damaged files of shard %d are in %s", shard, saved_path)
 
 
 def _bounds(shard: ShardDescriptor) -> tuple[bytes, bytes]:

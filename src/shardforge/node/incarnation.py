@@ -41,7 +41,7 @@ from shardforge.sql.session.background.rebuilds import Rebuilds
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
-from shardforge.sql.session.resources.temporary import look_after_orphans
+from shardforge.sql.session.resources.temporary import start_orphan_cleanup
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
@@ -143,7 +143,7 @@ class Incarnation:
         )
         instance.replayed_us = partial(replayed_us, instance)
         share(instance, store)
-        look_after_orphans(instance, store, Session)
+        start_orphan_cleanup(instance, store, Session)
         store.start(subscriptions_job(instance))
         store.start(Conversions(instance).job())
         store.start(Rebuilds(instance).job())

@@ -25,7 +25,7 @@ from shardforge.sql.session.instance import Instance
 
 POLL_SECONDS: Final = 1.0
 ABANDONED_SECONDS: Final = 30.0
-FINDINGS_A_POLL: Final = 200
+FINDINGS_PER_POLL: Final = 200
 
 
 class CheckProgress(msgspec.Struct, frozen=True):
@@ -74,10 +74,10 @@ class IntegrityChecks:
             del self._running[number]
         await cancel_all([task])
 
-    async def _on_poll(self, asked: tuple[NodeId, int, int]) -> CheckProgress:
-        node, number, known = asked
+    async def _on_poll(self, request: tuple[NodeId, int, int]) -> CheckProgress:
+        node, number, received = request
         if node != self._node:  # a load balancer routed this call to a different node
-            return await self._calls.to(node, POLL_CHECK, asked)
+            return await self._calls.to(node, POLL_CHECK, request)
         if number not in self._running:
             raise self._interrupted()
         check, task, polled = self._running[number]
@@ -87,9 +87,9 @@ class IntegrityChecks:
             raise self._interrupted()
         if task.done():
             task.result()
-        end = known + FINDINGS_A_POLL
+        end = received + FINDINGS_PER_POLL
         done = task.done() and end >= len(check.findings)
-        return CheckProgress(check.tables, check.checked, check.findings[known:end], done)
+        return CheckProgress(check.tables, check.checked, check.findings[received:end], done)
 
     def _interrupted(self) -> DatabaseError:
         return ConsensusError(f"the check at node {self._node} was interrupted", hint="Try again in a moment.")

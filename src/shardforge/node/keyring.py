@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.cluster.key import KEY_ROW, ClusterKey, KeyState, advanced, all_hold, holds, replaces
+from shardforge.cluster.key import KEY_ROW, ClusterKey, KeyState, advanced, all_members_have_key, holds, replaces
 from shardforge.cluster.members import Member, present
 from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError, StorageError
@@ -36,7 +36,7 @@ SILENT_ATTEMPTS: Final = 3
 
 One failure is normal, because a node that drops the old secret closes the connection before it responds.
 """
-SECRET_LETTERS_MIN: Final = 16
+SECRET_LENGTH_MIN: Final = 16
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -57,9 +57,9 @@ def configured_key(security: SecurityConfig) -> ClusterKey:
         secret = Path(security.cluster_key_file).read_text(encoding="utf-8-sig").strip()
     except (OSError, UnicodeDecodeError) as error:
         raise StorageError(f"{setting} cannot be read: {error}", "F0000") from error
-    if len(secret) < SECRET_LETTERS_MIN:
+    if len(secret) < SECRET_LENGTH_MIN:
         raise StorageError(
-            f"{setting} has fewer than {SECRET_LETTERS_MIN} characters",
+            f"{setting} has fewer than {SECRET_LENGTH_MIN} characters",
             "F0000",
             hint="`shardforge cluster key` prints the key of a cluster. `openssl rand -hex 32` makes a new one.",
         )
@@ -73,10 +73,10 @@ class Keyring:
         self,
         key: ClusterKey,
         calls: Calls,
-        keep: Callable[[ClusterKey], Awaitable[None]],
+        persist: Callable[[ClusterKey], Awaitable[None]],
         new_secret: Callable[[], str],
     ) -> None:
-        """`keep` persists a key, and then activates it in the network."""
+        """`persist` persists a key, and then activates it in the network."""
         self.key = key
         self.distributed_step = -1
         """The last step that this node, as the controller, has distributed to all members."""
@@ -85,9 +85,9 @@ class Keyring:
         self.changed = asyncio.Event()
         """Set this to make the controller run `distribute` again."""
         self._calls = calls
-        self._keep = keep
+        self._persist = persist
         self.new_secret = new_secret
-        self._taking = asyncio.Lock()
+        self._update_lock = asyncio.Lock()
         self._held = asyncio.Event()
         calls.answer(KEY_STATE, self._on_state)
         calls.answer(GIVE_KEY, self._on_give)
@@ -102,9 +102,9 @@ class Keyring:
         return self.key.state
 
     async def _on_give(self, given: ClusterKey) -> None:
-        async with self._taking:
+        async with self._update_lock:
             if replaces(given, self.key):
-                await self._keep(given)
+                await self._persist(given)
                 self.key = given
                 self._held.set()
 
@@ -166,7 +166,7 @@ class Keyring:
             await asyncio.gather(*(give(member.id) for member in present(members()) if member.id not in holders))
             lacking = [member.id for member in present(members()) if member.id not in holders]
             self.awaited = lacking if attempt >= SILENT_ATTEMPTS else []
-            if holders and all_hold(members(), holders):
+            if holders and all_members_have_key(members(), holders):
                 return
             await clock.sleep(ROUND_SECONDS)
 

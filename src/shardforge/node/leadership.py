@@ -35,10 +35,10 @@ async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
 
     def heir(replica: Replica) -> NodeId:
         match, committed = replica.group.followers(), replica.group.commit_index
-        behind = {node: max(0, committed - match.get(node, 0)) for node in heirs(replica)}
+        lag = {node: max(0, committed - match.get(node, 0)) for node in heirs(replica)}
         return min(
-            behind,
-            key=lambda node: (node in host.surroundings.sick, asked[replica.id, node], behind[node], given[node], node),
+            lag,
+            key=lambda node: (node in host.surroundings.sick, asked[replica.id, node], lag[node], given[node], node),
         )
 
     for _ in range(ROUNDS):

@@ -130,7 +130,7 @@ class Lifecycle:
         self._peering = peering
         self._links = peering.link_watch
         self._sessions = sessions
-        sessions.refuse_by(self._refusal, self._links.health.sickness)
+        sessions.set_refusal_checks(self._refusal, self._links.health.sickness)
         self._clock = clock
         balance, rest_seconds = Balance(live.now.sharding.rebalance_threshold), live.now.sharding.rest_sec
         self._settings = environment.placement or Settings(balance, rest_seconds=rest_seconds)
@@ -184,8 +184,8 @@ class Lifecycle:
     def _refusal(self) -> str:
         """Why new clients should not wait for this node. Empty if it can serve them, even if only with stale reads."""
         has_lease = self.incarnation is not None and self.incarnation.store.membership.held()
-        stands_by = self.stale_reads.standby is not None and self.stale_reads.cut_off
-        return self._links.refusal() or ("" if has_lease or stands_by else self._links.isolation())
+        serves_stale = self.stale_reads.standby is not None and self.stale_reads.cut_off
+        return self._links.refusal() or ("" if has_lease or serves_stale else self._links.isolation())
 
     # ---- incarnations ----------------------------------------------------------------------------
 
@@ -194,7 +194,7 @@ class Lifecycle:
             await self._begin_serving()
         except Exception as error:
             log.warning("could not serve: %s", error)
-            self._attempted(error)
+            self._record_first_attempt(error)
             self._host.resign_where_damaged()
             raise
 
@@ -219,7 +219,7 @@ class Lifecycle:
             self._follower = Follower(incarnation.instance, self._environment.open_followed)
             incarnation.store.start(self._follower.job())
             self._sessions.serve(incarnation.instance)
-            self._attempted(None)
+            self._record_first_attempt(None)
 
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:
@@ -250,7 +250,7 @@ class Lifecycle:
             beginning.result()
         return self.incarnation
 
-    def _attempted(self, failure: Exception | None) -> None:
+    def _record_first_attempt(self, failure: Exception | None) -> None:
         if not self._first.done():
             self._first.set_result(failure)
 

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from shardforge.cluster.exclusion import excluded_nodes
-from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, LinkReport, LinkTable, in_words
+from shardforge.cluster.links import DOUBT_ROUNDS, ROUND_SECONDS, Connectivity, LinkReport, LinkTable, describe_faults
 from shardforge.ids import NodeId
 from shardforge.node.reports import AddressBook
 from shardforge.node.sick_watch import SickWatch
@@ -35,9 +35,9 @@ from shardforge.shard.services import ShardServices
 SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
 TIMER_SECONDS: Final = 0.01
 """The tolerance for a timer that fires early."""
-FURTHER_PROBES: Final = 2
-FURTHER_SECONDS: Final = 0.1
-"""While a link is slow, `FURTHER_PROBES` extra probes are sent at this interval, to detect packet loss sooner."""
+EXTRA_PROBES: Final = 2
+EXTRA_PROBE_SECONDS: Final = 0.1
+"""While a link is slow, `EXTRA_PROBES` extra probes are sent at this interval, to detect packet loss sooner."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -75,12 +75,12 @@ class LinkWatch:
         self._table = LinkTable(self._host.node, services.clock.wall_us())
         self._progress: dict[NodeId, int] = {}
         """`Network.progress` of each other node, at the end of the last round."""
-        self._decided_by: tuple[int, Verdict, Connectivity, frozenset[NodeId]] | None = None
+        self._decision_inputs: tuple[int, Verdict, Connectivity, frozenset[NodeId]] | None = None
         """The inputs of this node's last decision, which is recomputed only when one of them changes.
 
         They are the meta shard's term, the previous verdict, the links and the badly linked nodes.
         """
-        self._further_probes = 0
+        self._extra_probes = 0
         self._tasks = Tasks()
         self._calls.answer(PROBE, self._on_probe)
 
@@ -102,7 +102,7 @@ class LinkWatch:
     @property
     def unreached(self) -> set[NodeId]:
         """The nodes that are running but that this node cannot reach."""
-        return {node for node, against in self._table.own.unanswered.items() if against >= DOUBT_ROUNDS}
+        return {node for node, missed_rounds in self._table.own.unanswered.items() if missed_rounds >= DOUBT_ROUNDS}
 
     def refusal(self) -> str:
         """Return the reason why this node rejects clients, or "" if it is not excluded.
@@ -123,7 +123,7 @@ class LinkWatch:
 
     def _own_faults(self) -> str:
         own = {link: cut for link, cut in self.links.faults().items() if self._host.node in link}
-        return ", and ".join(in_words(own)) or "a link is cut"
+        return ", and ".join(describe_faults(own)) or "a link is cut"
 
     def start(self) -> None:
         """Start probing."""
@@ -148,23 +148,23 @@ class LinkWatch:
 
     async def _round(self) -> None:
         self._probe_all()
-        await self._wait_for_answers()
+        await self._wait_for_responses()
         self._end_round()
         self._decide()
         self._hand_over()
 
-    async def _wait_for_answers(self) -> None:
+    async def _wait_for_responses(self) -> None:
         now = self._services.client.now
         probed_at = now()
-        end = probed_at + self._pause()
+        end = probed_at + self._round_seconds()
         await self.health.nap(end - now())
-        while (left := end - now()) > TIMER_SECONDS:
-            if self.health.has_slow_link and now() - probed_at >= FURTHER_SECONDS:
+        while (remaining := end - now()) > TIMER_SECONDS:
+            if self.health.has_slow_link and now() - probed_at >= EXTRA_PROBE_SECONDS:
                 probed_at = now()
-                self._probe_some()
-            await self.health.nap(left)
+                self._send_extra_probes()
+            await self.health.nap(remaining)
 
-    def _pause(self) -> float:
+    def _round_seconds(self) -> float:
         """The length of this round. It is aligned with the other nodes, but always leaves time for responses."""
         return max(self._host.pause(ROUND_SECONDS), SHORTEST_ROUND_SECONDS)
 
@@ -175,26 +175,26 @@ class LinkWatch:
         for node in self._others():
             _ = self._tasks.spawn(self._probe(node))
 
-    def _probe_some(self) -> None:
+    def _send_extra_probes(self) -> None:
         others = self._others()
-        for _ in others[:FURTHER_PROBES]:
-            self._further_probes += 1
-            _ = self._tasks.spawn(self._probe(others[self._further_probes % len(others)]))
+        for _ in others[:EXTRA_PROBES]:
+            self._extra_probes += 1
+            _ = self._tasks.spawn(self._probe(others[self._extra_probes % len(others)]))
 
     async def _probe(self, node: NodeId) -> None:
         clock = self._services.clock
         sent_ns = clock.monotonic_ns()
-        self._hear(await self._calls.to(node, PROBE, Probe(self.verdict, self._table.told())))
+        self._merge_probe(await self._calls.to(node, PROBE, Probe(self.verdict, self._table.told())))
         self.health.note_trip(node, clock.monotonic_ns() - sent_ns)
 
     async def _on_probe(self, probe: Probe) -> Probe:
-        self._hear(probe)
+        self._merge_probe(probe)
         return Probe(self.verdict, self._table.told())
 
-    def _hear(self, probe: Probe) -> None:
+    def _merge_probe(self, probe: Probe) -> None:
         self._table.hear(probe.reports)
         if probe.verdict.age > self.verdict.age:
-            self._obey(probe.verdict)
+            self._apply_verdict(probe.verdict)
 
     def _end_round(self) -> None:
         before, network = self._progress, self._services.network
@@ -215,19 +215,19 @@ class LinkWatch:
             return
         links, before = self.links, self.verdict
         bad = self.health.badly_linked(table.conditions()) if links.faults() else frozenset()
-        if self._decided_by != (state.term, before, links, bad):
-            self._decided_by = state.term, before, links, bad
+        if self._decision_inputs != (state.term, before, links, bad):
+            self._decision_inputs = state.term, before, links, bad
             voters = state.meta.group.members.voters
             excluded = excluded_nodes(links, self._host.node, voters, self._book().observers, before.excluded, bad)
             if excluded != before.excluded and state.term >= before.age[0]:
-                self._obey(Verdict((state.term, before.age[1] + 1), excluded))
-        authority.cut_off = table.unheard_here() - self.verdict.excluded
+                self._apply_verdict(Verdict((state.term, before.age[1] + 1), excluded))
+        authority.cut_off = table.peers_reporting_silence() - self.verdict.excluded
         members = state.meta.machine.ledger.roster.members
         for report in (table.own, *table.reports.values()):
             if members.get(report.ended) == report.node:
                 _ = self._tasks.spawn(authority.leave(Leave(report.ended)))
 
-    def _obey(self, verdict: Verdict) -> None:
+    def _apply_verdict(self, verdict: Verdict) -> None:
         was_excluded, self.verdict = self.excluded, verdict
         self._services.authority.excluded = verdict.excluded
         self._probe_all()
@@ -250,7 +250,7 @@ class LinkWatch:
             if not heirs and self.excluded:  # a sick leader is better than one that cannot serve
                 heirs = [NodeId(node) for node in replica.group.members.voters if node in self.health.sick]
             if replica.group.is_leader and heirs:
-                replica.group.tell_commits()
+                replica.group.send_commit_index()
                 replica.group.hand_over(_least_behind(replica, heirs))
 
 

@@ -27,13 +27,13 @@ class Meter:
 
     def read(self, loads: Mapping[ShardId, RequestRate]) -> None:
         """Update the measurements from the request counters of the shards that this node leads."""
-        lasting = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
-        passed = self._clock.monotonic_ns() - self._since
-        if passed < WINDOW_NS:
-            self.shards = {shard: use for shard, use in self.shards.items() if shard in lasting}
+        continuously_led = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
+        elapsed_ns = self._clock.monotonic_ns() - self._since
+        if elapsed_ns < WINDOW_NS:
+            self.shards = {shard: use for shard, use in self.shards.items() if shard in continuously_led}
             return
-        self._end_window(passed)
-        self.shards = {shard: self._use(load, passed / 1e9) for shard, load in lasting.items()}
+        self._end_window(elapsed_ns)
+        self.shards = {shard: self._use(load, elapsed_ns / 1e9) for shard, load in continuously_led.items()}
         self._loads = loads
         for load in loads.values():
             load.restart()
@@ -43,18 +43,18 @@ class Meter:
 
         Requires: no leadership has changed, and no other shard had a request.
         """
-        passed = self._clock.monotonic_ns() - self._since
-        if passed >= WINDOW_NS:
-            self._end_window(passed)
+        elapsed_ns = self._clock.monotonic_ns() - self._since
+        if elapsed_ns >= WINDOW_NS:
+            self._end_window(elapsed_ns)
             if (load := self._loads.get(shard)) is not None:
-                self.shards[shard] = self._use(load, passed / 1e9)
+                self.shards[shard] = self._use(load, elapsed_ns / 1e9)
                 load.restart()
 
-    def _end_window(self, passed: int) -> None:
+    def _end_window(self, elapsed_ns: int) -> None:
         busy = self._clock.busy_ns()
-        ran, waited = (max(0, now - before) / passed for now, before in zip(busy, self._busy, strict=True))
+        ran, waited = (max(0, now - before) / elapsed_ns for now, before in zip(busy, self._busy, strict=True))
         self.process = ProcessUse(ran, min(1.0, ran + waited))
-        self._since, self._busy = self._since + passed, busy
+        self._since, self._busy = self._since + elapsed_ns, busy
 
     def _use(self, load: RequestRate, seconds: float) -> ShardUse:
         if not load.requests and not load.callers:
@@ -62,5 +62,5 @@ class Meter:
         remote = sum(load.callers.values())
         total = max(load.requests, remote)  # requests are sampled, and not all calls have a key
         senders = {**load.callers, self._node: total - remote}
-        most = next((node for node, count in senders.items() if 2 * count > total), None)
-        return ShardUse(total / seconds, (total - remote) / max(1, total), most)
+        main_sender = next((node for node, count in senders.items() if 2 * count > total), None)
+        return ShardUse(total / seconds, (total - remote) / max(1, total), main_sender)

@@ -1,6 +1,6 @@
 """Collects a node's metrics about its Raft groups, its peers, its storage and its view of the cluster.
 
-Metrics are read on the event loop. Other threads go through `asked_of`.
+Metrics are read on the event loop. Other threads go through `thread_safe_reader`.
 
 Invariant: metrics whose names end in `_total` never decrease while the node runs.
 """
@@ -32,18 +32,18 @@ PATIENCE_SECONDS = 2.0
 log = logging.getLogger("shardforge.node")
 
 
-def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) -> Callable[[], MetricValues]:
+def thread_safe_reader(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) -> Callable[[], MetricValues]:
     """Wrap `read` so that other threads can call it. The result is empty if the event loop does not respond in time."""
 
     async def read_there() -> MetricValues:
         return read()
 
     def ask() -> MetricValues:
-        asked = asyncio.run_coroutine_threadsafe(read_there(), loop)
+        future = asyncio.run_coroutine_threadsafe(read_there(), loop)
         try:
-            return asked.result(PATIENCE_SECONDS)
+            return future.result(PATIENCE_SECONDS)
         except TookTooLong:
-            asked.cancel()
+            future.cancel()
             log.warning("collecting the metrics timed out after %.0f s", PATIENCE_SECONDS)
             return {}
 

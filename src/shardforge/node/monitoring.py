@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.config.sections import AUTO_PORT
 from shardforge.errors import NetworkError
-from shardforge.node.metrics import asked_of
+from shardforge.node.metrics import thread_safe_reader
 from shardforge.node.safety import UNKNOWN
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
@@ -57,7 +57,7 @@ class Monitoring:
             return Members(node.id, [other for other, _ in node.peering.book.nodes if other != node.id])
 
         others = siblings.metrics_ports if siblings and not node.machine else None
-        metrics = asked_of(asyncio.get_running_loop(), node.metrics)
+        metrics = thread_safe_reader(asyncio.get_running_loop(), node.metrics)
         exposition = Exposition(node.telemetry, metrics, lambda: node.id, host, others)
         self.site = site = Site(gateway, exposition.render, self._why_not_caught_up, members)
         site.use_tls(tls)
@@ -90,9 +90,9 @@ class Monitoring:
     async def _sample(self) -> None:
         """Take one sample. All processes read their counters at the same wall-clock times."""
         now = self._node.clock.wall_us() / 1e6
-        moment = int(now // SAMPLE_SECONDS) + 1
-        await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
-        self._node.telemetry.sample(moment)
+        sample_number = int(now // SAMPLE_SECONDS) + 1
+        await self._node.clock.sleep(sample_number * SAMPLE_SECONDS - now + 0.01)
+        self._node.telemetry.sample(sample_number)
         await begin_minute(self._node.telemetry.statements, self._node.clock.monotonic_ns() // _MINUTE_NS)
         # Only the machine's first process collects, to limit the cost.
         if self.site is not None and not self._node.machine:

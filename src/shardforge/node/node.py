@@ -111,14 +111,14 @@ class Node:
         await read_first_password(config.security)  # fail early if the file is unreadable
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
-        machine = environment.clock  # OpenSSL validates certificates against this clock
-        self._reloader = reloader = Reloader(self.live, environment.read_config, self._address, machine, self.jobs)
+        system_clock = environment.clock  # OpenSSL validates certificates against this clock
+        self._reloader = reloader = Reloader(self.live, environment.read_config, self._address, system_clock, self.jobs)
         await reloader.open()
         self._threads = environment.open_threads()
         self.network = network = environment.open_network(NodeId(0), "", environment.random)
         network.own_address, network.trusts = self._address, self._trusts
         network.is_private = self.sessions.logins.is_private
-        network.own_problem = lambda: reloader.certificates.problem(machine.wall_us())
+        network.own_problem = lambda: reloader.certificates.problem(system_clock.wall_us())
         self.server = Server(config, self.sessions, network, Gateway(self.sessions, self._threads, cluster_of(self)))
         reloader.users.append(self._use_certificates)
         self._use_certificates(reloader.certificates)
@@ -133,8 +133,8 @@ class Node:
         self._reloader.watch()
 
         identity = await arrival.identity(known, environment.listening_since)
-        own = label(self.id, self.config.cluster.node_name)
-        log.info("ShardForge %s starts as %s of %s", __version__, own, identity.cluster_name)
+        node_label = label(self.id, self.config.cluster.node_name)
+        log.info("ShardForge %s starts as %s of %s", __version__, node_label, identity.cluster_name)
 
         self.parts = Parts(identity, local, self._address, self.sessions, self.jobs, environment, self.clock)
         await self.parts.start()
@@ -268,7 +268,7 @@ class Node:
         if site is not None and site.is_watched:
             log.info("this node is unready, and stops in %g s", cluster.unready_sec)
             await self.clock.sleep(cluster.unready_sec)
-        await self.server.await_departures(cluster.drain_sec)
+        await self.server.await_disconnects(cluster.drain_sec)
 
     async def stop(self) -> None:
         """Drain the clients, transfer the leaderships, and stop. Each step has a time limit."""
@@ -276,8 +276,8 @@ class Node:
             return
         await self.linger()
         log.info("draining connections")
-        lone = self.config.cluster.observer or (self.parts is not None and self.host.alone)
-        await self.server.drain(DRAIN_SECONDS if lone else DRAIN_SECONDS / 4)
+        is_alone = self.config.cluster.observer or (self.parts is not None and self.host.alone)
+        await self.server.drain(DRAIN_SECONDS if is_alone else DRAIN_SECONDS / 4)
         if self.parts is not None:
             await self.lifecycle.hand_over()
         log.info("stopped")

@@ -63,7 +63,7 @@ ROLES_SECONDS: Final = 4.0
 
 It is below the commands' own timeout.
 """
-FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
+OPERATOR_METHODS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
     *(SPLIT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
@@ -98,7 +98,7 @@ class Parts:
         try:
             self._make_services(mirroring)
             self._make_member()
-            self._answer_operators()
+            self._register_operator_calls()
         except BaseException:
             self.host.close_unstarted()
             raise
@@ -156,7 +156,7 @@ class Parts:
         self._announcer = AddressAnnouncer(
             peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds, calls.objection
         )
-        keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, SECRET_BYTES))
+        keyring = Keyring(local.key, peering.calls, local.persist_key, partial(environment.token, SECRET_BYTES))
         self.admitting = AdmissionService(
             self._identity, self._sessions, network, address, peering, keyring, self._controller
         )
@@ -174,7 +174,7 @@ class Parts:
             local.directory,
         )
 
-    def _answer_operators(self) -> None:
+    def _register_operator_calls(self) -> None:
         local, host, peering, sessions = self._local, self.host, self.peering, self._sessions
         live, clock = sessions.live, self._environment.clock
         roles = standby.StandbyOperations(
@@ -189,9 +189,9 @@ class Parts:
         Verification(host, local.blocking, peering.calls, operations.leader_of, lambda: sessions.instance)
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
-        local.network.serve_strangers(STATUS.name, operations.status_for_stranger, self._guard_status)
+        local.network.serve_strangers(STATUS.name, operations.status_for_cli, self._guard_status)
         local.network.defer_trust(STATUS.name, self._await_roles_for_status)
-        for method in FOR_OPERATORS:
+        for method in OPERATOR_METHODS:
             local.network.open_to_operators(method.name, self._audited)
             local.network.defer_trust(method.name, partial(self._sessions.await_roles, ROLES_SECONDS))
 
@@ -202,7 +202,7 @@ class Parts:
                 await self._sessions.await_roles(ROLES_SECONDS / 2)
 
     async def _guard_status(
-        self, _method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+        self, _method: str, trust_level: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> bytes:
         """Run a status request, or reject it if the caller is unauthenticated.
 
@@ -211,7 +211,7 @@ class Parts:
         """
         sessions = self._sessions
         is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
-        if standing is not TrustLevel.UNKNOWN or is_open:
+        if trust_level is not TrustLevel.UNKNOWN or is_open:
             return await work()
         with suppress(ConsensusError):
             await sessions.await_roles(ROLES_SECONDS / 2)
@@ -222,11 +222,11 @@ class Parts:
         raise NetworkError("the status of the cluster needs a login", "42501", hint=hint)
 
     def _audited(
-        self, method: str, standing: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+        self, method: str, trust_level: TrustLevel, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
         """Run an operator's command that was sent without a SQL role, and record it in the audit log."""
-        audit, details = self._sessions.audit, {"standing": standing.name.lower()}
-        if standing is TrustLevel.UNKNOWN:
+        audit, details = self._sessions.audit, {"standing": trust_level.name.lower()}
+        if trust_level is TrustLevel.UNKNOWN:
             return audit.refused_operation(method, Origin(*address), details, work)
         return audit.operation(method, Origin(*address), "", details, work)
 
@@ -256,15 +256,15 @@ class Parts:
         if self._disk_watch is not None:
             await self._disk_watch.start()
         if await self._claimant.begin():
-            await self._work()
+            await self._start_serving()
         else:  # in the background, since it may need nodes that start after this one
             self._taking_over = spawn(self._take_over(), name="takeover")
 
     async def _take_over(self) -> None:
         await self._claimant.take_over()
-        await self._work()
+        await self._start_serving()
 
-    async def _work(self) -> None:
+    async def _start_serving(self) -> None:
         """Start the replicas and the lifecycle. This process must hold its node id."""
         await self._claimant.watch_disks(self._tasks)
         self.host.start()

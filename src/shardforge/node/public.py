@@ -24,8 +24,8 @@ def cluster_of(node: Node) -> Cluster:
     async def leave(member: NodeId) -> None:
         await node.operations.leave(member)
 
-    async def join(address: str, token: str, wanted: NodeId, name: str) -> NodeId:
-        return await node.require_parts().admitting.invite(Invitation(address, token, wanted, name))
+    async def join(address: str, token: str, requested_id: NodeId, name: str) -> NodeId:
+        return await node.require_parts().admitting.invite(Invitation(address, token, requested_id, name))
 
     def metrics() -> str:
         from shardforge.adapters.metrics import metrics_text  # costs 3 MB, so import lazily

@@ -44,7 +44,7 @@ from shardforge.shard.repair.survivor import (
     Extent,
     collected_below,
     extent_of,
-    go_on_alone,
+    force_single_voter,
     log_continues,
     unapplied_commands,
     unapplied_voters,
@@ -154,14 +154,14 @@ class Survey:
     def losses(self) -> list[str]:
         """Describe the data that the recovery loses, in addition to what only the lost nodes had."""
         damaged = {one.shard for one in self.damaged}
-        whole = {one.shard.id for one in self.survivors if one.complete}
+        complete = {one.shard.id for one in self.survivors if one.complete}
         absorbed = {shard for one in self.survivors for shard in one.shard.absorbed}
         missing = {shard.id for shard in self.missing}
         return [
             *(f"shard {shard} has no replica" for shard in sorted(missing)),
             *(
                 f"a damaged replica of shard {one} may have more"
-                for one in sorted(damaged - whole - absorbed - missing)
+                for one in sorted(damaged - complete - absorbed - missing)
             ),
         ]
 
@@ -172,7 +172,7 @@ def survey(path: Path, others: Iterable[Path], config: Config) -> Iterator[Surve
     if (machine := process_folders.machine_directory(path.absolute())) != path.absolute():
         raise StorageError(f'"{path}" is only a part of a data directory', "55000", hint=f"Name {machine} instead.")
     paths = [path, *others]
-    further = [folder for one in paths for folder in process_folders.further_folders(one).values()]
+    further = [folder for one in paths for folder in process_folders.additional_folders(one).values()]
     paths += [folder for folder in further if folder not in paths and not process_folders.is_foreign(folder)]
     with ExitStack() as closing:
         directories = []
@@ -196,27 +196,27 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
         raise StorageError(
             "no data directory has an intact replica of the meta shard", "XX001", detail=detail, hint=HINT
         )
-    best = {shard: _furthest(of_one, damaged) for shard, of_one in sorted(replicas.items())}
-    gone = {shard for one in best.values() for shard in one.shard.absorbed}
-    survivors = [one for shard, one in best.items() if shard not in gone]
+    best = {shard: _most_advanced(shard_replicas, damaged) for shard, shard_replicas in sorted(replicas.items())}
+    absorbed = {shard for one in best.values() for shard in one.shard.absorbed}
+    survivors = [one for shard, one in best.items() if shard not in absorbed]
     with opened(best[META_SHARD].directory, best[META_SHARD].shard, config) as (engine, log):
         rows, timeline, is_standby = _shard_map(engine, log), timeline_in(engine), _is_standby(engine, log)
     shards = [one.shard for one in survivors]
-    missing = [shard for shard in existing(rows, shards) if shard.id not in best and shard.id not in gone]
+    missing = [shard for shard in existing(rows, shards) if shard.id not in best and shard.id not in absorbed]
     if _has_gap([*shards, *missing]):
         raise StorageError("some shards are missing, and the meta shard's files do not say which", "XX001", hint=HINT)
-    seen = Survey(directories[0], survivors, missing, damaged, directories, timeline, is_standby)
-    return dataclasses.replace(seen, point=_point_of(seen))
+    result = Survey(directories[0], survivors, missing, damaged, directories, timeline, is_standby)
+    return dataclasses.replace(result, point=_choose_point(result))
 
 
-def _point_of(survey: Survey) -> RecoveryPoint | None:
+def _choose_point(survey: Survey) -> RecoveryPoint | None:
     """Return the newest recovery point that all shards can reach, or None if no cut is needed or possible.
 
     If an interrupted recovery has already started to cut, its point is returned instead.
     """
-    begun = read_point(survey.directory)
-    if begun is not None and begun.is_binding:
-        return begun
+    stored = read_point(survey.directory)
+    if stored is not None and stored.is_binding:
+        return stored
     if survey.losses or all(one.complete for one in survey.survivors):
         return None
     points = filter(None, map(read_point, survey.given))
@@ -263,12 +263,12 @@ def _replica(directory: DataDirectory, shard: ShardDescriptor, config: Config) -
         return Survivor(described(engine, shard), extent, directory, 0, children, has_log, collected, log.base_index)
 
 
-def _furthest(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
+def _most_advanced(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
     best = max(replicas, key=lambda one: one.extent.order)
     # Another copy of a node's directory may be older than the damaged one, so it does not count for that node.
-    unheard = {one.directory.node.node_id for one in damaged if one.shard == best.shard.id}
-    heard = {one.directory.node.node_id for one in replicas} - unheard
-    return dataclasses.replace(best, replicas=len(heard.intersection(best.extent.voters)))
+    damaged_nodes = {one.directory.node.node_id for one in damaged if one.shard == best.shard.id}
+    intact_nodes = {one.directory.node.node_id for one in replicas} - damaged_nodes
+    return dataclasses.replace(best, replicas=len(intact_nodes.intersection(best.extent.voters)))
 
 
 def _shard_map(engine: Engine, log: ShardLog) -> dict[ShardId, ShardRow]:
@@ -315,20 +315,20 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     # The new cluster's timestamps must exceed every surviving commit. The meta shard alone cannot ensure that: it may
     # have lost its last reservation of timestamps (`Window`), which commits in other shards have used.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
-    above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
+    reservation = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
     if survey.point is not None:
-        _bind(home, survey.point)
-    staying = {one.shard.id for one in survey.survivors if one.directory is home}
+        _write_binding_point(home, survey.point)
+    local_shards = {one.shard.id for one in survey.survivors if one.directory is home}
     for damaged in (one for one in survey.damaged if one.directory is home):
-        if damaged.shard in staying:
-            home.keep_damaged(damaged.shard, home.shard(damaged.shard).wal, damaged.problem)
+        if damaged.shard in local_shards:
+            home.preserve_damaged(damaged.shard, home.shard(damaged.shard).wal, damaged.problem)
         else:
             home.put_aside(damaged.shard, damaged.problem)
     for one in survey.survivors:
         if one.directory is not home:
-            _bring(one.directory, home, one.shard.id)
+            _copy_shard(one.directory, home, one.shard.id)
         with opened(home, one.shard, config) as (engine, log):
-            go_on_alone(engine, log, node, [above] if one.shard.id == META_SHARD else [])
+            force_single_voter(engine, log, node, [reservation] if one.shard.id == META_SHARD else [])
         home.write_metadata(metadata_of(replace(one.shard, voters=(node,))))
     for shard in survey.missing:
         if home.files.exists(home.shard(shard.id).path):
@@ -346,12 +346,12 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     # entries that raised the version, while other shards already use its new formats.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
-        if directory.path in process_folders.further_folders(home.path).values():
+        if directory.path in process_folders.additional_folders(home.path).values():
             # The first process has these shards now. Keep damaged files, which may be all that is left of a shard.
             (process_folders.retire if survey.damaged or survey.missing else process_folders.remove)(directory.path)
 
 
-def _bind(home: DataDirectory, point: RecoveryPoint) -> None:
+def _write_binding_point(home: DataDirectory, point: RecoveryPoint) -> None:
     try:
         write_point(home, replace(point, is_binding=True))
         home.files.sync_folder(home.path / "cluster")
@@ -368,7 +368,7 @@ def _cut_all(home: DataDirectory, survey: Survey, timestamp: Timestamp, config: 
                 cut(engine, log, timestamp)
 
 
-def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:
+def _copy_shard(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:
     """Copy a shard's directory, atomically with respect to crashes."""
     draft = home.shard(shard).path.with_suffix(".draft")
     try:
@@ -378,4 +378,4 @@ def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:
         raise StorageError(f"could not copy shard {shard}: {error}", "58030", hint=hint) from error
     os.sync()
     home.remove_shard(shard)  # only after the copy has succeeded
-    home.place_shard(shard)
+    home.publish_shard(shard)

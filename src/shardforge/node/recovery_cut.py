@@ -37,8 +37,8 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.txn.hosts import open_host
 from shardforge.txn.shards.shardmap import SHARDS_START
 
-KEYS_A_BATCH: Final = 10_000
-_OF_THE_CLUSTER: Final = (KEY_ROW, VERSION_ROW, MEMBERS_START, SHARDS_START, NEXT_ID, TIMELINE_PREFIX)
+KEYS_PER_BATCH: Final = 10_000
+_CLUSTER_PREFIXES: Final = (KEY_ROW, VERSION_ROW, MEMBERS_START, SHARDS_START, NEXT_ID, TIMELINE_PREFIX)
 """The key prefixes of rows that describe files and nodes. The cut keeps them, as it does not undo those either."""
 _COUNTERS: Final = (SEQUENCE_PREFIX, OID_COUNTER)
 """Counters are not rolled back, as after a transaction rollback, because clients or files may hold their values."""
@@ -51,10 +51,10 @@ async def apply_logs(directory: DataDirectory, config: Config) -> None:
 
     No shard leader starts serving, so no intent (a write of an undecided transaction) is resolved.
     """
-    node, chance = NodeId(directory.node.node_id), random.Random(0)
+    node, rng = NodeId(directory.node.node_id), random.Random(0)
     with closing(ThreadBlocking(2)) as blocking:
-        network, version = PeerNetwork(node, "", chance), directory.version.version
-        host = open_host(directory, config, SystemClock(), blocking, network, chance, node, (), version=version)
+        network, version = PeerNetwork(node, "", rng), directory.version.version
+        host = open_host(directory, config, SystemClock(), blocking, network, rng, node, (), version=version)
         host.start()
         try:
             while host.replaying:
@@ -75,7 +75,7 @@ def cut(engine: Engine, log: ShardLog, timestamp: Timestamp) -> None:
     log.reset(applied.index, applied.term)  # otherwise a repair from the log would restore the commits
     log.sync()
     later = _later_keys(engine, timestamp)
-    while keys := list(islice(later, KEYS_A_BATCH)):
+    while keys := list(islice(later, KEYS_PER_BATCH)):
         engine.write([(key, None) for key in keys])
     engine.flush()
 
@@ -86,13 +86,13 @@ def _later_keys(engine: Engine, timestamp: Timestamp) -> Iterator[bytes]:
     Intents can stay, because an intent without a commit record counts as aborted (rule R5).
     """
     for key, _ in Outline(engine).scan(*mvcc.versions_of(KEY_SPACE_START, KEY_SPACE_END)):
-        if not mvcc.seen_by(key, timestamp) and not _outlasts_cut(key):
+        if not mvcc.seen_by(key, timestamp) and not _survives_cut(key):
             yield key
     for record in mvcc.records(Sparse(engine), KEY_SPACE_START, KEY_SPACE_END):
         if record.txn_id != WINDOW_RECORD and decode_record(record.data).timestamp > timestamp:
             yield mvcc.put_record(record.anchor, record.txn_id, None)[0]
 
 
-def _outlasts_cut(engine_key: bytes) -> bool:
+def _survives_cut(engine_key: bytes) -> bool:
     key = mvcc.key_of(engine_key)
-    return key.startswith(_OF_THE_CLUSTER) or (key.startswith(_COUNTERS) and mvcc.is_row(engine_key))
+    return key.startswith(_CLUSTER_PREFIXES) or (key.startswith(_COUNTERS) and mvcc.is_row(engine_key))

@@ -95,10 +95,10 @@ class PointKeeper:
         A pending offer is kept until the replicas have applied it. If newer offers replaced it, replicas that always
         lag would never reach any of them.
         """
-        kept = self._kept
+        written = self._kept
         if self._offered is not None and self._offered.applied.keys() == closed.applied.keys():
             return
-        is_known = kept is not None and kept.applied == closed.applied and kept.timestamp >= kept.last
+        is_known = written is not None and written.applied == closed.applied and written.timestamp >= written.last
         if self._directory is not None and closed.timestamp and not is_known:
             self._offered = closed
 

@@ -54,15 +54,15 @@ class Reloader:
         self.certificates = Certificates()
         self.users: list[Callable[[Certificates], None]] = []
         self.failures = 0
-        self._taken: Stamps = []
+        self._loaded_stamps: Stamps = []
         self._seen: Stamps = []
-        self._refused: Stamps = []
+        self._rejected_stamps: Stamps = []
         self._reading: list[Stamps] = []
         """The fingerprints of the files that threads are still reading.
 
         A read may hang forever, so polling starts no second read of the same files.
         """
-        self._turn = asyncio.Lock()
+        self._reload_lock = asyncio.Lock()
         """Serializes reloads, so that a slow read cannot overwrite the result of a later one."""
         self._jobs = jobs
         self._tasks = Tasks()
@@ -77,8 +77,8 @@ class Reloader:
     async def open(self) -> None:
         """Read the certificates, and start handling reloads. Raises DatabaseError."""
         security = self._live.now.security
-        self._taken = self._seen = await _stamps(security)
-        self.certificates = await self._read_certificates(security, self._taken)
+        self._loaded_stamps = self._seen = await _stamps(security)
+        self.certificates = await self._read_certificates(security, self._loaded_stamps)
         self._started = await self._read_config()
         self._live.read_again = self.reload
         self._live.listeners.append(self._apply_level)
@@ -120,31 +120,31 @@ class Reloader:
 
     async def reload(self) -> bool:
         """Reload everything. Returns whether the new configuration was applied."""
-        async with self._turn:
+        async with self._reload_lock:
             return await self._reload()
 
     async def _reload(self) -> bool:
         try:
-            read = await self._read_config()
-            stamps = await _stamps(read.security)
-            certificates = await self._usable(read.security, stamps)
-            may_switch = read.security.mixed_tls or self._live.now.security.mixed_tls
+            config = await self._read_config()
+            stamps = await _stamps(config.security)
+            certificates = await self._read_valid_certificates(config.security, stamps)
+            may_switch = config.security.mixed_tls or self._live.now.security.mixed_tls
             if bool(certificates.peers) != bool(self.certificates.peers) and not may_switch:
                 raise ConfigError("TLS between nodes can be switched on or off only through security.mixed_tls")
         except DatabaseError as error:
             self.failures += 1
             log.error("the configuration and the certificates stay as they were: %s", error.message)
             return False
-        self._live.reload(read)
+        self._live.reload(config)
         self._take(certificates, stamps)
         self.watch()
         log.info("the configuration and the certificates were read again")
-        if later := awaiting_restart(self._started, read):
-            log.warning("only a restart changes %s", ", ".join(later))
+        if restart_keys := awaiting_restart(self._started, config):
+            log.warning("only a restart changes %s", ", ".join(restart_keys))
         self.check()
         return True
 
-    async def _usable(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
+    async def _read_valid_certificates(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
         """Read the certificates. Raises DatabaseError, also if they have a problem while those in use have none."""
         certificates = await self._read_certificates(security, stamps)
         problem = self._problem(certificates)
@@ -153,7 +153,7 @@ class Reloader:
         return certificates
 
     def _take(self, certificates: Certificates, stamps: Stamps) -> None:
-        self.certificates, self._taken = certificates, stamps
+        self.certificates, self._loaded_stamps = certificates, stamps
         for use in self.users:
             use(certificates)
 
@@ -165,19 +165,19 @@ class Reloader:
 
     async def look(self) -> None:
         """Load the certificates if they have changed. Rejected ones are retried, because they may not be valid yet."""
-        async with self._turn:
-            await self._take_changed(self._live.now.security)
+        async with self._reload_lock:
+            await self._load_if_changed(self._live.now.security)
 
-    async def _take_changed(self, security: SecurityConfig) -> None:
+    async def _load_if_changed(self, security: SecurityConfig) -> None:
         before, stamps = self._seen, await _stamps(security)
         self._seen = stamps
-        if stamps == self._taken or stamps != before or stamps in self._reading:
+        if stamps == self._loaded_stamps or stamps != before or stamps in self._reading:
             return
         try:
-            certificates = await self._usable(security, stamps)
+            certificates = await self._read_valid_certificates(security, stamps)
         except DatabaseError as error:
-            if stamps != self._refused:
-                self._refused, self.failures = stamps, self.failures + 1
+            if stamps != self._rejected_stamps:
+                self._rejected_stamps, self.failures = stamps, self.failures + 1
                 log.error("the certificates stay as they were: %s", error.message)
             return
         if stamps == await _stamps(security):

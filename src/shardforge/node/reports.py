@@ -25,7 +25,7 @@ from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import Method
 from shardforge.shard.host.host import MANY_REPLICAS
-from shardforge.shard.host.idle import LULL_SECONDS, IdleSkipper
+from shardforge.shard.host.idle import SKIP_SECONDS_MAX, IdleSkipper
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.storage.space import Pressure, Space
@@ -198,30 +198,30 @@ class Reporter:
         self.edition = 0
         """The `NodeReport.edition` of the last report."""
         self._editions = count(clock.wall_us())  # a restarted process must not reuse its earlier numbers
-        self._lull = IdleSkipper()
-        self._still_lull = IdleSkipper(
-            longest_seconds=LULL_SECONDS / 3
-        )  # shorter, as it is checked first and delays `_lull`
+        self._idle_skipper = IdleSkipper()
+        self._still_skipper = IdleSkipper(
+            longest_seconds=SKIP_SECONDS_MAX / 3
+        )  # shorter, as it is checked first and delays `_idle_skipper`
         self._data_shards: list[ShardReport] = []
 
     def report(self, address: str, version: str, locality: str) -> NodeReport:
         """Build the node's current report."""
         host, meter, meta = self._host, self._meter, self._host.find_meta()
         now = self._clock.monotonic_ns() / 1e9
-        if self._still_lull.skips(now, host.stillness):
+        if self._still_skipper.skips(now, host.stillness):
             meter.read_one(META_SHARD)
         else:
             meter.read({shard: leader.load for shard, leader in self._led.items()})
-            self._look_at_data_shards(now)
-        looks = host.slumber is None or host.has_found_damage  # otherwise the host's own checks suffice
-        damaged = {shard: damage.message for shard, damage in host.damaged().items()} if looks else {}
-        shards = self._data_shards if meta is None else [self._of(meta, meter.shards), *self._data_shards]
+            self._refresh_data_shards(now)
+        checks_damage = host.slumber is None or host.has_found_damage  # otherwise the host's own checks suffice
+        damaged = {shard: damage.message for shard, damage in host.damaged().items()} if checks_damage else {}
+        shards = self._data_shards if meta is None else [self._shard_report(meta, meter.shards), *self._data_shards]
         lag_ms, repaired = host.clockwork.lag_ms, list(host.repaired)
         return NodeReport(
             host.node, address, version, shards, lag_ms, locality, damaged, *host.space, repaired, meter.process
         )
 
-    def _look_at_data_shards(self, now: float) -> None:
+    def _refresh_data_shards(self, now: float) -> None:
         slumber, uses = self._host.slumber, self._meter.shards
         replicas, asleep = self._host.replicas, self._host.sleep.led_since_us
         if len(replicas) >= MANY_REPLICAS:
@@ -230,20 +230,20 @@ class Reporter:
             uses = {n: UNUSED if n in asleep and use.rate < UPKEEP_RATE else use for n, use in uses.items()}
             uses.pop(META_SHARD, None)
             if any(uses.get(shard) is not UNUSED for shard in asleep):
-                self._still_lull.end()
-        if self._lull.skips(now, slumber and (slumber, uses)):
+                self._still_skipper.end()
+        if self._idle_skipper.skips(now, slumber and (slumber, uses)):
             return
-        shards = [self._of(replica, uses) for replica in replicas if replica.id != META_SHARD]
+        shards = [self._shard_report(replica, uses) for replica in replicas if replica.id != META_SHARD]
         if slumber is None:
             self.edition = 0
         elif not self.edition or shards != self._data_shards:
             self.edition = next(self._editions)
         self._data_shards = shards
         if any(one.tidying or one.occupied or one.failure for one in shards):
-            self._lull.end()
-            self._still_lull.end()
+            self._idle_skipper.end()
+            self._still_skipper.end()
 
-    def _of(self, replica: Replica, uses: dict[ShardId, ShardUse]) -> ShardReport:
+    def _shard_report(self, replica: Replica, uses: dict[ShardId, ShardUse]) -> ShardReport:
         return ShardReport(
             replica.id,
             replica.group.term,

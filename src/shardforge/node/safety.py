@@ -36,7 +36,7 @@ IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0)
 """`IS_STOPPING`, relayed through a serving node, for a caller that is excluded because of a cut link."""
 CATCH_UP_SECONDS: Final = 0.5
 """The interval between the two status snapshots."""
-LOOK_AGAIN_SECONDS: Final = 1.0
+RECHECK_SECONDS: Final = 1.0
 PERMIT_SECONDS: Final = 60.0
 """A permission to stop expires after this long if the machine has not started stopping, and no longer blocks others."""
 UNKNOWN: Final = "it is not known yet whether this node has caught up"
@@ -61,13 +61,13 @@ class Safety:
         self._status = status
         self._is_stopping = is_stopping
         self._incarnation = 0
-        self._lack = UNKNOWN
+        self._lag_reason = UNKNOWN
         self._caught_up_among = 0
         """The cluster's machine count, capped at the replication factor, when this machine last passed the check.
 
         0 if it has not passed yet.
         """
-        self._looking: asyncio.Task[None] | None = None
+        self._check_task: asyncio.Task[None] | None = None
         self._askers = 0
         self._permitted_until = -math.inf
         peering.calls.answer(MAY_STOP, self._on_may_stop)
@@ -83,22 +83,22 @@ class Safety:
         machine new work.
         """
         if incarnation != self._incarnation:
-            self._incarnation, self._lack, self._caught_up_among = incarnation, UNKNOWN, 0
+            self._incarnation, self._lag_reason, self._caught_up_among = incarnation, UNKNOWN, 0
         machines = min(machine_count(self._peering.book.members), self._live.now.replication.factor)
-        if self._caught_up_among < machines and (self._looking is None or self._looking.done()):
-            self._looking = spawn(self._look(incarnation, machines), name="catching up")
-        return self._lack
+        if self._caught_up_among < machines and (self._check_task is None or self._check_task.done()):
+            self._check_task = spawn(self._look(incarnation, machines), name="catching up")
+        return self._lag_reason
 
     async def _look(self, incarnation: int, machines: int) -> None:
-        before = await self._first_look()
+        before = await self._baseline_status()
         now = await self._document()
         if incarnation == self._incarnation and not (before["read_only"] or now["read_only"]):
-            self._lack = Outlook(before, now).why_not_caught_up(self._machine)
-            self._caught_up_among = 0 if self._lack else machines
-        if self._lack:
-            await self._clock.sleep(LOOK_AGAIN_SECONDS)
+            self._lag_reason = Outlook(before, now).why_not_caught_up(self._machine)
+            self._caught_up_among = 0 if self._lag_reason else machines
+        if self._lag_reason:
+            await self._clock.sleep(RECHECK_SECONDS)
 
-    async def _first_look(self) -> Mapping[str, Any]:
+    async def _baseline_status(self) -> Mapping[str, Any]:
         before = await self._document()
         await self._clock.sleep(CATCH_UP_SECONDS)
         return before
@@ -109,7 +109,7 @@ class Safety:
         After a permission, other machines are refused until this one has restarted and caught up, or the permission has
         expired.
         """
-        before = await self._first_look()
+        before = await self._baseline_status()
         self._askers += 1
         try:
             reason = await self._why_needed_since(before)
@@ -121,7 +121,7 @@ class Safety:
 
     async def check(self) -> str:
         """Return what `why_needed` would, without blocking any other machine from stopping."""
-        return await self._why_needed_since(await self._first_look())
+        return await self._why_needed_since(await self._baseline_status())
 
     async def _why_needed_since(self, before: Mapping[str, Any]) -> str:
         stopping = await self._stopping_machines()
@@ -129,7 +129,7 @@ class Safety:
         # shows that it lags.
         return Outlook(before, await self._document()).why_needed(self._machine, stopping)
 
-    def _go_between(self) -> NodeId | None:
+    def _relay_node(self) -> NodeId | None:
         """Return a serving node to relay calls through if a cut link has excluded this node, otherwise None.
 
         A serving node can reach all other serving nodes.
@@ -142,10 +142,10 @@ class Safety:
 
     async def _document(self) -> Mapping[str, Any]:
         """Fetch the status document, even if the link to the controller is cut."""
-        if (go_between := self._go_between()) is None:
+        if (relay := self._relay_node()) is None:
             return await self._status()
         try:
-            answer = await self._peering.calls.to(go_between, STATUS, b"")
+            answer = await self._peering.calls.to(relay, STATUS, b"")
         except DatabaseError:
             return await self._status()
         found: dict[str, Any] = json.loads(answer)
@@ -153,14 +153,14 @@ class Safety:
 
     async def _stopping_machines(self) -> list[NodeId]:
         others = sorted({member.first for member in self._peering.book.members} - {self._machine})
-        go_between = self._go_between()
-        answers = await asyncio.gather(*(self._may_be_stopping(machine, go_between) for machine in others))
+        relay = self._relay_node()
+        answers = await asyncio.gather(*(self._may_be_stopping(machine, relay) for machine in others))
         return [machine for machine, answer in zip(others, answers, strict=True) if answer]
 
-    async def _may_be_stopping(self, machine: NodeId, through: NodeId | None = None) -> bool:
+    async def _may_be_stopping(self, machine: NodeId, relay: NodeId | None = None) -> bool:
         try:
-            if through is not None:
-                return await self._peering.calls.to(through, IS_OTHER_STOPPING, machine)
+            if relay is not None:
+                return await self._peering.calls.to(relay, IS_OTHER_STOPPING, machine)
             return await self._peering.calls.to(machine, IS_STOPPING, None)
         except DatabaseError:
             return True
@@ -179,4 +179,4 @@ class Safety:
 
     async def stop(self) -> None:
         """Cancel the check that is in progress."""
-        await cancel_all([self._looking])
+        await cancel_all([self._check_task])

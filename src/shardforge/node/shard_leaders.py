@@ -37,7 +37,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.quarantine import refusal
 from shardforge.shard.leader.work_sample import SampledRequest, WorkSample
-from shardforge.shard.replica.merge_copy import MergeCopy, Page, sparing_cut_key
+from shardforge.shard.replica.merge_copy import MergeCopy, Page, clear_except_boundary_key
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -48,7 +48,7 @@ from shardforge.storage.files import off_loop
 
 SURVEY_PAIRS = 3_000
 """The number of key-value pairs that one call on a thread reads."""
-BEHIND_MAX = 1_000
+LAG_MAX = 1_000
 """The maximum lag, in entries, of a follower at a split. It can create the child shard only by replaying the log."""
 DEAD_SHARE = 0.4
 """A shard is compacted when a survey finds that this fraction of its files is dead data."""
@@ -131,7 +131,7 @@ class ShardLeaders:
 
     # ---- handlers on the leader ------------------------------------------------------------------
 
-    def _led(self, shard: ShardId, *, serving: bool = True) -> Replica:
+    def _led_replica(self, shard: ShardId, *, serving: bool = True) -> Replica:
         """Return the local replica of a shard. Raises ConsensusError unless this node leads the shard.
 
         With `serving`, the replica must also have applied an entry of its own term.
@@ -149,7 +149,7 @@ class ShardLeaders:
 
     async def _change_from(self, asked: tuple[ShardId, ConfState, ConfChange]) -> bool:
         shard, members, change = asked
-        replica = self._led(shard, serving=False)
+        replica = self._led_replica(shard, serving=False)
         _check_not_quarantined(replica)
         group, is_damaged = replica.group, replica.damage is not None
         return (
@@ -158,15 +158,15 @@ class ShardLeaders:
             and group.change_members(change)
         )
 
-    async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
-        shard, to, forced = asked
-        replica = self._led(shard, serving=False)
+    async def _hand_over(self, request: tuple[ShardId, NodeId, bool]) -> None:
+        shard, to, forced = request
+        replica = self._led_replica(shard, serving=False)
         _check_not_quarantined(replica)
-        replica.group.tell_commits()
+        replica.group.send_commit_index()
         await self._calls.to(to, CATCH_UP, (shard, replica.machine.applied))
         if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
             raise ConsensusError(f"shard {shard} is busy, or node {to} lags behind", hint="Try again.")
-        self._led(shard, serving=False).group.hand_over(to)
+        self._led_replica(shard, serving=False).group.hand_over(to)
 
     async def _catch_up(self, asked: tuple[ShardId, int]) -> None:
         """On the target of a leadership transfer, wait briefly until the local replica has applied the given index.
@@ -179,7 +179,7 @@ class ShardLeaders:
 
     async def _spare(self, asked: tuple[ShardId, NodeId]) -> int:
         shard, node = asked
-        replica = self._led(shard)
+        replica = self._led_replica(shard)
         if replica.group.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
         if node in nodes_of(replica.group.members):
@@ -211,7 +211,7 @@ class ShardLeaders:
         leader = self._leader(shard)
         sample = await self._sample(leader) if leader.load.requests > LOAD_MIN and not leader.occupied else []
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
-            return await self._balance(self._led(shard), sample)
+            return await self._balance(self._led_replica(shard), sample)
 
     async def _balance(self, replica: Replica, sample: list[SampledRequest]) -> Balance:
         span = replica.descriptor.span
@@ -232,23 +232,23 @@ class ShardLeaders:
     async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
         """Feed every version of a small shard into the survey."""
         span = replica.descriptor.span
-        state = replica.machine.engine.snapshot()
+        snapshot = replica.machine.engine.snapshot()
         try:
-            place, end = mvcc.versions_of(span.start, span.end)
-            while pairs := await off_loop(self._blocking, partial(_pairs, state, place, end), "read a shard"):
+            next_key, end = mvcc.versions_of(span.start, span.end)
+            while pairs := await off_loop(self._blocking, partial(_pairs, snapshot, next_key, end), "read a shard"):
                 for key, value in pairs:
                     survey.add(mvcc.key_of(key), len(key) + len(value))
-                place = pairs[-1][0] + b"\x00"
+                next_key = pairs[-1][0] + b"\x00"
                 await yield_now()
         finally:
-            state.close()
+            snapshot.close()
 
-    async def _ready(self, shard: ShardId) -> None:
+    async def _prepare_split(self, shard: ShardId) -> None:
         """Raise ConsensusError unless a split can start now, and flush the replica.
 
         A majority must be nearly caught up, because each follower creates the child shard by replaying its own log.
         """
-        replica = self._led(shard)
+        replica = self._led_replica(shard)
         if replica.group.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
         if self._host.lacks_space():  # until they are compacted, both halves contain all files
@@ -258,26 +258,26 @@ class ShardLeaders:
             raise ConsensusError(f"too few replicas of shard {shard} have caught up", hint="Try again.")
         await replica.flusher.flush()
 
-    async def _cut(self, asked: tuple[ShardId, int, bytes, ShardId]) -> ShardDescriptor:
-        shard, attempt, at, child = asked
+    async def _cut(self, request: tuple[ShardId, int, bytes, ShardId]) -> ShardDescriptor:
+        shard, attempt, at, child = request
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
-            await self._ready(shard)
-            replica = self._led(shard)
+            await self._prepare_split(shard)
+            replica = self._led_replica(shard)
             epoch = replica.descriptor.epoch + 1
             return await self._order((shard, Split(child, at, epoch, self._host.node, replica.led_term, attempt)))
 
-    async def _seal(self, asked: tuple[ShardId, int, int]) -> Merge:
+    async def _seal(self, request: tuple[ShardId, int, int]) -> Merge:
         """Seal the right shard of a merge, and return the `Merge` command for the left shard.
 
         The command carries the left shard's new epoch, and the state that the left shard inherits: the garbage
         collection progress (`ledger`), the recently written key ranges (`dirt`), and the stored results of writes that
         their senders may not have received yet (`receipts`).
         """
-        shard, attempt, epoch = asked
+        shard, attempt, epoch = request
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
-        receipts = await run_preemptible(mvcc.receipts, Sparse(self._led(shard).machine.engine))
-        state = self._led(shard).machine
+        receipts = await run_preemptible(mvcc.receipts, Sparse(self._led_replica(shard).machine.engine))
+        state = self._led_replica(shard).machine
         return Merge(
             attempt,
             shard,
@@ -290,15 +290,15 @@ class ShardLeaders:
             state.dirt.prefixes(),
         )
 
-    async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
+    async def _order(self, request: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Commit a split or merge command in the shard's log, and return the resulting descriptor.
 
         This works in a sealed shard too. Raises ConsensusError if the command is refused.
         """
-        shard, command = asked
+        shard, command = request
         if isinstance(command, Absorb) and command.first:
-            command = await sparing_cut_key(command, self._led(shard).machine.engine, self._blocking)
-        replica = self._led(shard)
+            command = await clear_except_boundary_key(command, self._led_replica(shard).machine.engine, self._blocking)
+        replica = self._led_replica(shard)
         if not isinstance(command, Seal) or command.sealed:
             _check_not_quarantined(replica)
         if isinstance(command, BeginMerge | Absorb):
@@ -319,7 +319,7 @@ class ShardLeaders:
 
     async def _copy(self, asked: tuple[ShardId, int, int, bool]) -> Page:
         shard, attempt, number, is_sealed = asked
-        machine = self._led(shard).machine
+        machine = self._led_replica(shard).machine
         if machine.state.merge_attempt != attempt or (is_sealed and not machine.sealed):
             raise ConsensusError(f"the merge of shard {shard} was given up", hint="Try again.")
         if machine.merge_copy is None:
@@ -334,7 +334,7 @@ def _check_not_quarantined(replica: Replica) -> None:
 
 
 def _keeps_up(replica: Replica, node: NodeId) -> bool:
-    return replica.group.followers().get(node, 0) >= max(1, replica.group.last_index - BEHIND_MAX)
+    return replica.group.followers().get(node, 0) >= max(1, replica.group.last_index - LAG_MAX)
 
 
 def _pairs(state: Snapshot, start: bytes, end: bytes) -> list[Pair]:

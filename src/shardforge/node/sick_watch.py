@@ -19,9 +19,9 @@ from shardforge.cluster.sickness import (
     Diagnosis,
     Symptom,
     badly_linked,
+    majority_vitals,
     sick_nodes,
     symptom_of,
-    usual_vitals,
 )
 from shardforge.cluster.vitals import Chart, Nap, Vitals, Weights
 from shardforge.ids import NodeId
@@ -81,16 +81,16 @@ class SickWatch:
 
     async def nap(self, seconds_max: float) -> None:
         """Sleep for part of the round, and record how late the sleep ends. An idle node sleeps for the whole round."""
-        seconds, before = self._length(seconds_max), self._readings()
+        seconds, before = self._nap_seconds(seconds_max), self._readings()
         await self._clock.sleep(seconds)
         *times, read = (now - then for now, then in zip(self._readings(), before, strict=True))
-        passed, ran, waited, work = (nanoseconds / 1e6 for nanoseconds in times)
-        nap = Nap(1000 * seconds, max(0.0, passed - 1000 * seconds), ran, waited, work, read)
-        self._chart.note_nap(nap)
+        elapsed, ran, waited, work = (nanoseconds / 1e6 for nanoseconds in times)
+        nap = Nap(1000 * seconds, max(0.0, elapsed - 1000 * seconds), ran, waited, work, read)
+        self._chart.record_sleep(nap)
         if nap.late > LATE_MS:
             self._short_until_ns = self._clock.monotonic_ns() + 1_000_000_000
 
-    def _length(self, seconds_max: float) -> float:
+    def _nap_seconds(self, seconds_max: float) -> float:
         if self._host.stillness is not None or self._services.client.is_alone():
             return seconds_max
         self._phase = (self._phase + GOLDEN_RATIO) % 1
@@ -116,7 +116,7 @@ class SickWatch:
         chart.end_round(host.take_longest_sync_ns() / 1e6, set(self._services.nodes()))
         self.vitals, self.has_slow_link = chart.vitals(weights), chart.slowest_trip() > ROUND_TRIP_MS
         self._allow_for_distances(weights)
-        usual = usual_vitals({**others, host.node: self.condition}, weights)
+        usual = majority_vitals({**others, host.node: self.condition}, weights)
         self._diagnosis.end_round(None if usual is None else symptom_of(self.vitals, usual))
         conditions, was_ailing = {**others, host.node: self.condition}, host.node in self.ailing
         self.sick = sick_nodes(conditions, weights, excluded)
@@ -138,5 +138,5 @@ class SickWatch:
             node: book.machines.get(node, node) for node in self._services.nodes() if node not in book.observers
         }
         processes = Counter(machines.values())
-        whole = lcm(*processes.values())
-        return {node: whole // processes[machine] for node, machine in machines.items()}
+        machine_weight = lcm(*processes.values())
+        return {node: machine_weight // processes[machine] for node, machine in machines.items()}

@@ -33,7 +33,7 @@ SMALL_LOG_BYTES = 1 << 20
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
 
-_WORDS = {
+_MESSAGES = {
     Pressure.OK: "the disk has room again",
     Pressure.LOW: "the disk is nearly full",
     Pressure.FULL: "the disk is full: only reads and deletes are allowed",
@@ -53,8 +53,8 @@ class DiskWatch:
         self._summed_at = float("-inf")
         self._applied: dict[ShardId, int] = {}
         """Each replica's applied index when the log sizes were last summed."""
-        self._looking = asyncio.Lock()
-        self._lull = IdleSkipper()
+        self._measure_lock = asyncio.Lock()
+        self._idle_skipper = IdleSkipper()
         self._tasks = Tasks()
 
     async def start(self) -> None:
@@ -74,28 +74,28 @@ class DiskWatch:
 
     async def _round(self) -> None:
         await self.look()
-        if not self._lull.skips(self._now(), self._host.slumber):
+        if not self._idle_skipper.skips(self._now(), self._host.slumber):
             await self._clean()
         if self._now() - self._summed_at >= IDLE_SECONDS:
-            await self.cut_idle_logs()
+            await self.truncate_idle_logs()
 
     async def look(self, *, refused: bool = False) -> None:
         """Measure how full the disk is. `refused` means that a write has just failed for lack of space."""
-        async with self._looking:  # an older measurement must not overwrite a newer one
+        async with self._measure_lock:  # an older measurement must not overwrite a newer one
             before, unwritten = self._host.space.pressure, self._host.unwritten_bytes()
-            stays = before if self._now() - self._worse_at < STAY_SECONDS else Pressure.OK
+            min_pressure = before if self._now() - self._worse_at < STAY_SECONDS else Pressure.OK
             try:
-                found = await self._blocking.run(
-                    partial(self._disk.look, unwritten, Pressure.FULL if refused else stays)
+                space = await self._blocking.run(
+                    partial(self._disk.look, unwritten, Pressure.FULL if refused else min_pressure)
                 )
             except OSError as error:
                 log.warning("the disk's free space is not known: %s", error)
                 return
-            self._host.set_space(found, unwritten)
-            if refused or found.pressure > before:
+            self._host.set_space(space, unwritten)
+            if refused or space.pressure > before:
                 self._worse_at = self._now()
-        if found.pressure is not before:
-            self._tell(found)
+        if space.pressure is not before:
+            self._tell(space)
 
     async def release(self, size: int) -> None:
         """Release `size` bytes of the reserved space."""
@@ -113,14 +113,14 @@ class DiskWatch:
         shrinks = host.lacks_space() and self._now() - self._cleaned_at > CLEAN_SECONDS
         if shrinks:
             self._cleaned_at = self._now()
-            await self._blocking.run(self._directory.forget_damaged)
+            await self._blocking.run(self._directory.delete_damaged)
         for replica in host.replicas:
             if host.find(replica.id) is replica and replica.is_whole:
                 await replica.compactions.tick(lacks_space=host.lacks_space())
                 if shrinks:
                     await replica.flusher.flush(shrink=True)
 
-    async def cut_idle_logs(self) -> None:
+    async def truncate_idle_logs(self) -> None:
         """Truncate the largest logs of idle shards, until the total log size is within the node's limit.
 
         A busy shard truncates its own log, and keeps the tail for lagging followers.
@@ -143,4 +143,4 @@ class DiskWatch:
         free, total = space.free // 1_000_000, space.total // 1_000_000
         level = logging.ERROR if space.pressure is Pressure.FULL else logging.WARNING
         for logger in (log, error_log):
-            logger.log(level, "%s: %d of %d MB are free", _WORDS[space.pressure], free, total)
+            logger.log(level, "%s: %d of %d MB are free", _MESSAGES[space.pressure], free, total)

@@ -96,7 +96,7 @@ class StaleReads:
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
-        self._lull = IdleSkipper(longest_seconds=UNCHANGED_SECONDS)
+        self._idle_skipper = IdleSkipper(longest_seconds=UNCHANGED_SECONDS)
         self._tasks = Tasks()
 
     def start(self) -> None:
@@ -108,7 +108,7 @@ class StaleReads:
     async def stop(self) -> None:
         """Stop polling, and end the sessions."""
         await self._tasks.stop()
-        await self._leave("this node stops")
+        await self._close_all("this node stops")
 
     async def _wait(self) -> None:
         await self._clock.sleep(INTERVAL_SECONDS)
@@ -117,45 +117,45 @@ class StaleReads:
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await self._wanted.wait()
-            if not self._lull.skips(self._clock.monotonic_ns() / 1e9, self._unread_state()):
+            if not self._idle_skipper.skips(self._clock.monotonic_ns() / 1e9, self._idle_state()):
                 return
             pause = self._host.pause(IDLE_SECONDS)
 
-    def _unread_state(self) -> object:
+    def _idle_state(self) -> object:
         """Return a value that changes when the data does, so that polls can be skipped while it stays the same.
 
         Returns None, which forces a poll, if there are readers or a data shard is awake.
         """
         meta, slumber = self._host.find_meta(), self._host.slumber
-        read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
-        return None if read or meta is None or slumber is None else (slumber, meta.machine.applied)
+        has_readers = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
+        return None if has_readers or meta is None or slumber is None else (slumber, meta.machine.applied)
 
     async def _run(self) -> None:
         self._wanted.clear()
-        if not self._whole():
-            await self._leave("this node does not hold all shards any more")
+        if not self._holds_all_shards():
+            await self._close_all("this node does not hold all shards any more")
         elif self.instance is not None or not self._host.meta.group.alone:  # a sole voter never stands by
             await self._ask()
 
-    def _whole(self) -> bool:
+    def _holds_all_shards(self) -> bool:
         return self._host.find_meta() is not None and holds_all(self._host)
 
     async def _ask(self) -> None:
         await self._point.keep()
         self._checked_clock = await self._services.timekeeper.checked_clock()
-        asked_us = self._clock.monotonic_ns() // 1000
+        polled_us = self._clock.monotonic_ns() // 1000
         closed = await closed_now(self._services)
         if closed.timestamp < closed.last:  # a commit in progress has held it back
-            self._lull.end()
+            self._idle_skipper.end()
         self.closed.timeline = self._services.oracle.timeline
-        self.closed.offer(closed, asked_us)
+        self.closed.offer(closed, polled_us)
         meta = self._host.find_meta()  # it may have been removed meanwhile
         if meta is not None and not meta.group.alone:
             self._point.offer(closed)
         if self._point.is_behind:
-            self._lull.end()
+            self._idle_skipper.end()
 
-    async def _leave(self, why: str) -> None:
+    async def _close_all(self, why: str) -> None:
         store, instances = self._store, (self.instance, self.standby)
         self._store = self._catalog = self.instance = self.standby = None
         for instance in instances:
@@ -188,14 +188,14 @@ class StaleReads:
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
         """A role's default settings in a database, from a stale read. Empty until a timestamp is closed."""
-        store = self._opened()
+        store = self._open_store()
         return defaults_of(store, user, database) if store is not None and store.ready(None) else {}
 
     async def ready(self, level: str, least: int = 1) -> Instance | None:
         """Return the instance for a "bounded" or "eventual" session at timestamp `least` or later, or None if
         unavailable.
         """
-        store = self._opened()
+        store = self._open_store()
         age_us_max = None if level == "eventual" else self._live.now.replication.max_staleness_ms * 1000
         if store is None or not await store.wait_ready(age_us_max, least) or self._store is not store:
             return None
@@ -207,7 +207,7 @@ class StaleReads:
 
     def stand_by(self) -> None:
         """Start giving stale reads to all new clients, if this node has data to read."""
-        store = self._opened()
+        store = self._open_store()
         try:
             if self.standby is None and store is not None and self._has_catalog(store):
                 log.info("no majority is reachable: this node serves only stale reads")
@@ -227,8 +227,8 @@ class StaleReads:
 
     # ---- shared by both kinds of session ---------------------------------------------------------
 
-    def _opened(self) -> StaleStore | None:
-        if self._store is None and self._whole():
+    def _open_store(self) -> StaleStore | None:
+        if self._store is None and self._holds_all_shards():
             self._store = StaleStore(self._services, self.closed)
             self._store.wanted = self._wanted.set
         return self._store

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from shardforge.backup.standby.record import CALLED_OFF, PROMOTED_KEY, RECORD_KEY, Record, read_record, record_in
+from shardforge.backup.standby.record import DEMOTION_UNDONE, PROMOTED_KEY, RECORD_KEY, Record, read_record, record_in
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import OpenFollowed
 from shardforge.backup.standby.status import Activity, described
@@ -60,15 +60,15 @@ class StandbyOperations:
 
         The status uses this copy while a backup is being committed, because reading the row would then have to wait.
         """
-        calls.answer(FOLLOW, lambda asked: self._carry_out(lambda roles: roles.follow(*asked)))
-        calls.answer(RESYNC, lambda asked: self._carry_out(lambda roles: roles.follow(*asked, resync=True)))
+        calls.answer(FOLLOW, lambda request: self._carry_out(lambda roles: roles.follow(*request)))
+        calls.answer(RESYNC, lambda request: self._carry_out(lambda roles: roles.follow(*request, resync=True)))
         calls.answer(LACKING, lambda _: self._carry_out(Roles.lacking))
         calls.answer(PROMOTE, self._on_promote)
         calls.answer(TAKE_OVER, lambda _: self._carry_out(Roles.take_over))
         calls.answer(DEMOTE, lambda back_up: self._carry_out(lambda roles: roles.demote(back_up=back_up)))
 
-    async def _on_promote(self, asked: tuple[int, bool, bool]) -> tuple[int, str]:
-        to_us, now, force = asked
+    async def _on_promote(self, request: tuple[int, bool, bool]) -> tuple[int, str]:
+        to_us, now, force = request
         return await self._carry_out(lambda roles: roles.promote(to_us, now=now, force=force))
 
     async def _carry_out[T](self, change: Callable[[Roles], Awaitable[T]]) -> T:
@@ -116,19 +116,19 @@ class StandbyOperations:
         if coordinator.router.shard_of(RECORD_KEY).local is None:
             self._record = None
         elif (newest := coordinator.try_newest(RECORD_KEY)) is not None:
-            self._record = record_in(newest[1]) or _halfway(coordinator.try_newest(PROMOTED_KEY))
+            self._record = record_in(newest[1]) or _unfinished_record(coordinator.try_newest(PROMOTED_KEY))
         record = self._record
         return None if record is None else described(record, self._activity(record), instance.clock.wall_us())
 
 
-def _halfway(promoted: Entry | None) -> Record:
+def _unfinished_record(promoted: Entry | None) -> Record:
     """Build a placeholder for the status of a standby that has no stored standby record.
 
     The row is missing only while a `promote` or `follow` command is unfinished. The placeholder's error tells the
     operator which command to rerun.
     """
     last = None if promoted is None else record_in(promoted[1])
-    if last is None or last == CALLED_OFF:
+    if last is None or last == DEMOTION_UNDONE:
         return Record("", error=_HALF_FOLLOWING)
     return replace(last, error=_HALF_PROMOTED)
 

@@ -24,14 +24,14 @@ error_log = logging.getLogger("shardforge.error")
 
 def unreadable_job(host: Host, instance: Instance) -> Job:
     """The job that scans for unreadable rows whenever another shard turns out to be corrupt."""
-    told: set[ShardId] = set()
+    reported: set[ShardId] = set()
 
     async def report() -> None:
-        if damaged := host.frozen.keys() - told:
+        if damaged := host.frozen.keys() - reported:
             for line in await unreadable(instance):
                 for logger in (log, error_log):
                     logger.error("%s", line)
-            told.update(damaged)
+            reported.update(damaged)
 
     return Job("unreadable rows", Lifetime.INCARNATION, report, TICK_SECONDS, at_once=True)
 

@@ -71,8 +71,8 @@ class Config:
     @property
     def lease_us(self) -> int:
         """The lease duration, measured from when the leader sent the messages that a quorum acknowledged."""
-        return self.trusted_us(self.election_timeout_us)
+        return self.drift_adjusted_us(self.election_timeout_us)
 
-    def trusted_us(self, promised_us: int) -> int:
+    def drift_adjusted_us(self, promised_us: int) -> int:
         """Shorten a duration on another node's clock to one that is safe on this node's clock, allowing for drift."""
         return int(promised_us * (1 - self.clock_drift))

@@ -44,7 +44,7 @@ def check_entry(log: RaftLog, leader: int, index: int, term: int) -> None:
         )
 
 
-def beyond_the_log(follower: int, index: int) -> ConflictError:
+def beyond_log_error(follower: int, index: int) -> ConflictError:
     """Build the error for a follower that has committed entries beyond the end of its leader's log."""
     return ConflictError(
         f"node {follower} has committed entry {index}, which its leader lacks: a voter's disk went back in time"

@@ -40,7 +40,7 @@ def _settle_term(raft: Raft, message: Message) -> bool:
     """Handle a message from another term, stepping down if required. Returns whether to dispatch the message."""
     kind = message.kind
     if message.term < raft.term:
-        _answer_stale(raft, message)
+        _respond_to_stale(raft, message)
         return False
     if kind in _VOTE_REQUESTS and election.withholds_vote(raft, message):
         return False
@@ -50,7 +50,7 @@ def _settle_term(raft: Raft, message: Message) -> bool:
     return True
 
 
-def _answer_stale(raft: Raft, message: Message) -> None:
+def _respond_to_stale(raft: Raft, message: Message) -> None:
     kind = message.kind
     config = raft.config
     if kind in (MessageKind.HEARTBEAT, MessageKind.APPEND):

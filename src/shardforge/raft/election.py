@@ -65,8 +65,8 @@ def stand(raft: Raft) -> bool:
 
 
 def _abstains(raft: Raft) -> bool:
-    patient = raft.leaderless_ticks < ABSTAINED_TIMEOUTS * raft.election_ticks
-    return raft.id in raft.surroundings.sick and patient and not raft.is_alone
+    within_limit = raft.leaderless_ticks < ABSTAINED_TIMEOUTS * raft.election_ticks
+    return raft.id in raft.surroundings.sick and within_limit and not raft.is_alone
 
 
 def on_timeout_now(raft: Raft, _message: Message) -> None:
@@ -91,18 +91,18 @@ def _campaign(raft: Raft, campaign: Campaign) -> None:
     if campaign is Campaign.PRE_ELECTION:
         raft.become_pre_candidate()
         term = raft.term + 1
-        ask, answer = MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE
+        request_kind, response_kind = MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE
     else:
         raft.become_candidate()
         term = raft.term
-        ask, answer = MessageKind.VOTE, MessageKind.VOTE_RESPONSE
+        request_kind, response_kind = MessageKind.VOTE, MessageKind.VOTE_RESPONSE
     index, log_term = raft.log.last_index, raft.log.last_term
     context = _FORCED if campaign is Campaign.TRANSFER else b""
     for voter in sorted(raft.tracker.configuration.voters):
         if voter == raft.id:
-            raft.after_append.append(Message(answer, voter, voter, term))
+            raft.after_append.append(Message(response_kind, voter, voter, term))
         else:
-            raft.messages.append(Message(ask, voter, raft.id, term, index, log_term, context=context))
+            raft.messages.append(Message(request_kind, voter, raft.id, term, index, log_term, context=context))
 
 
 def renew_leadership(raft: Raft) -> None:
@@ -127,26 +127,26 @@ def withholds_vote(raft: Raft, message: Message) -> bool:
         return False
     if raft.promised:
         return True
-    heard = raft.lead != NO_NODE and not raft.hurries and raft.election_elapsed < raft.election_ticks
-    return heard and raft.config.check_quorum and message.term > raft.term
+    has_live_leader = raft.lead != NO_NODE and not raft.hurries and raft.election_elapsed < raft.election_ticks
+    return has_live_leader and raft.config.check_quorum and message.term > raft.term
 
 
 def on_vote_request(raft: Raft, message: Message) -> None:
     """Grant or reject a vote or pre-vote. A node votes once per term, and only for an up-to-date log."""
     is_vote = message.kind is MessageKind.VOTE
-    answer = MessageKind.VOTE_RESPONSE if is_vote else MessageKind.PRE_VOTE_RESPONSE
+    response_kind = MessageKind.VOTE_RESPONSE if is_vote else MessageKind.PRE_VOTE_RESPONSE
     if can_vote(raft, message) and raft.log.is_up_to_date(message.index, message.log_term):
         # Respond with the candidate's term, because a pre-vote is for a term that no node has entered yet.
-        raft.after_append.append(Message(answer, message.sender, raft.id, message.term))
+        raft.after_append.append(Message(response_kind, message.sender, raft.id, message.term))
         if is_vote:
             raft.election_elapsed = 0
             raft.stands_in = 2 * raft.hurry_ticks
             raft.vote = message.sender
     else:
-        raft.after_append.append(_refusal(raft, answer, message.sender))
+        raft.after_append.append(_vote_rejection(raft, response_kind, message.sender))
 
 
-def _refusal(raft: Raft, answer: MessageKind, to: int) -> Message:
+def _vote_rejection(raft: Raft, response_kind: MessageKind, to: int) -> Message:
     """Build a vote rejection. A node that is no longer a voter includes its last committed entry.
 
     The entry lets a candidate learn that a membership change was committed. Otherwise a candidate that missed that
@@ -157,7 +157,7 @@ def _refusal(raft: Raft, answer: MessageKind, to: int) -> Message:
     if raft.id not in raft.tracker.configuration.voters:
         index = raft.log.committed
         log_term = raft.log.term(index) or 0
-    return Message(answer, to, raft.id, raft.term, index, log_term, reject=True)
+    return Message(response_kind, to, raft.id, raft.term, index, log_term, reject=True)
 
 
 def _learn_commit(raft: Raft, message: Message) -> bool:
@@ -185,8 +185,8 @@ def can_vote(raft: Raft, message: Message) -> bool:
 
 def on_vote_response(raft: Raft, message: Message) -> None:
     """Count a vote. Late responses to an earlier pre-vote do not count in the real election."""
-    wanted = MessageKind.VOTE_RESPONSE if raft.role is Role.CANDIDATE else MessageKind.PRE_VOTE_RESPONSE
-    if message.kind is not wanted:
+    expected_kind = MessageKind.VOTE_RESPONSE if raft.role is Role.CANDIDATE else MessageKind.PRE_VOTE_RESPONSE
+    if message.kind is not expected_kind:
         return
     if message.reject and _learn_commit(raft, message):
         raft.become_follower(raft.term, NO_NODE)

@@ -19,9 +19,9 @@ def on_append(raft: Raft, message: Message) -> None:
         conflicts.check_append(log, message)
         raft.respond_to_append(message.sender, log.committed, message.sent_at)
         return
-    shared = log.append_after(message.index, message.log_term, message.entries, message.commit)
-    if shared is not None:
-        raft.respond_to_append(message.sender, shared, message.sent_at)
+    last_match = log.append_after(message.index, message.log_term, message.entries, message.commit)
+    if last_match is not None:
+        raft.respond_to_append(message.sender, last_match, message.sent_at)
         return
     conflicts.check_append(log, message)
     hint, hint_term = log.conflict_hint(min(message.index, log.last_index), message.log_term)

@@ -66,13 +66,13 @@ def propose(raft: Raft, kind: EntryKind, payloads: Sequence[bytes]) -> int | Non
 
 def _conf_change_entry(raft: Raft, index: int, data: bytes) -> Entry:
     """Build the entry for a membership change, or an empty entry if the change is not allowed now."""
-    if raft.config.validate_conf_changes and not _is_timely(raft, decode_conf_change(data)):
+    if raft.config.validate_conf_changes and not _is_change_allowed(raft, decode_conf_change(data)):
         return Entry(index, raft.term, b"")
     raft.pending_conf_index = index
     return Entry(index, raft.term, data, EntryKind.CONF_CHANGE)
 
 
-def _is_timely(raft: Raft, change: ConfChange) -> bool:
+def _is_change_allowed(raft: Raft, change: ConfChange) -> bool:
     if raft.pending_conf_index > raft.log.applied:
         return False
     # No other change is pending, so this one will be applied to the current configuration.

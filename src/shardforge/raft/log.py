@@ -125,11 +125,11 @@ class RaftLog:
         of 0 means that the term is unknown.
         """
         while index > 0:
-            own = self.term(index)
-            if own is None:
+            local_term = self.term(index)
+            if local_term is None:
                 return index, 0
-            if own <= term:
-                return index, own
+            if local_term <= term:
+                return index, local_term
             index -= 1
         return 0, 0
 
@@ -168,9 +168,9 @@ class RaftLog:
             if not self.matches(entry.index, entry.term):
                 self.append(entries[position:])
                 break
-        shared = index + len(entries)
-        self.commit_to(min(commit, shared))
-        return shared
+        last_match = index + len(entries)
+        self.commit_to(min(commit, last_match))
+        return last_match
 
     def commit_to(self, index: int) -> None:
         """Advance the commit index to `index`. It never decreases."""
@@ -208,9 +208,9 @@ class RaftLog:
             if self._handed < self._stable:
                 self._handed = self._stable
             if position > _KEPT_MAX:
-                self._let_go(index)
+                self._evict_to(index)
 
-    def _let_go(self, index: int) -> None:
+    def _evict_to(self, index: int) -> None:
         """Evict the durable entries up to `index` from memory."""
         count = min(index + 1, self._stable) - self._offset
         if count > 0:
@@ -272,7 +272,7 @@ class RaftLog:
         self._applying_paused = self._applying_bytes >= self._applying_bytes_max or self.applying < self._appliable(
             allow_unstable=allow_unstable
         )
-        self._let_go(self.applying)
+        self._evict_to(self.applying)
 
     def applied_to(self, index: int, size: int) -> None:
         """Record that the state machine has applied everything up to `index`."""

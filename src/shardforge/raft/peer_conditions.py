@@ -16,7 +16,7 @@ from shardforge.versions import ClusterVersion, VersionGate
 
 LONGER_US_MAX: Final = 1_000_000
 """The maximum extension of a promise. A starting process must assume that it had made a promise this long."""
-COUNTED_US_MAX: Final = LONGER_US_MAX
+TRUSTED_PROMISE_US_MAX: Final = LONGER_US_MAX
 """The longest promise that a leader relies on, because a voter may restart with a shorter election timeout."""
 FIRST_PROMISE_US: Final = 150_000
 """The minimum duration of each member's promise in a new group, whatever its election timeout is."""

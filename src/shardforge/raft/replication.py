@@ -9,7 +9,7 @@ Source: thesis sections 3.5, 3.6 and 10.2.1; etcd-io/raft.
 
 from __future__ import annotations
 
-from shardforge.raft.conflicts import beyond_the_log
+from shardforge.raft.conflicts import beyond_log_error
 from shardforge.raft.log import data_size
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.progress import Progress, ProgressState
@@ -38,7 +38,7 @@ def send_append(raft: Raft, to: int, *, even_empty: bool = True, tells: bool = F
     if not entries and not even_empty:
         return False
     commit = log.committed
-    if tells or _tells(raft, progress):
+    if tells or _is_commit_update_due(raft, progress):
         progress.told_us = raft.now_us
     else:
         commit = progress.sent_commit
@@ -108,7 +108,7 @@ def advance_commit(raft: Raft) -> bool:
     return True
 
 
-def _tells_at_once(raft: Raft) -> bool:
+def _sends_commit_at_once(raft: Raft) -> bool:
     """Whether commit index updates are sent immediately instead of being batched.
 
     They are immediate during a membership change, because a removed member receives nothing once the leader has applied
@@ -117,8 +117,8 @@ def _tells_at_once(raft: Raft) -> bool:
     return not raft.config.told_every_us or raft.pending_conf_index > raft.log.applied
 
 
-def _tells(raft: Raft, progress: Progress) -> bool:
-    return raft.now_us - progress.told_us >= raft.config.told_every_us or _tells_at_once(raft)
+def _is_commit_update_due(raft: Raft, progress: Progress) -> bool:
+    return raft.now_us - progress.told_us >= raft.config.told_every_us or _sends_commit_at_once(raft)
 
 
 def tell_commit(raft: Raft, index: int, to: int = NO_NODE) -> None:
@@ -148,7 +148,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
         return
     index = message.index
     if index > raft.log.last_index:
-        raise beyond_the_log(sender, index)
+        raise beyond_log_error(sender, index)
     state = progress.state
     if not progress.acknowledge(index) and not (progress.match == index and state is ProgressState.PROBE):
         return
@@ -163,7 +163,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
     advanced = advance_commit(raft)
     if advanced and raft.pending_reads:
         release_pending_reads(raft)
-    if _tells_at_once(raft):
+    if _sends_commit_at_once(raft):
         if advanced:
             broadcast_append(raft)
         elif sender != raft.id and progress.can_learn_commit(raft.log.committed):
@@ -203,10 +203,10 @@ def _confirm_reads(raft: Raft, message: Message) -> None:
     confirmed = raft.reads.confirm(message.sender, message.context)
     if raft.tracker.is_won(confirmed):
         for request, index in raft.reads.release(message.context):
-            answer_read(raft, request, index)
+            respond_to_read(raft, request, index)
 
 
-def answer_read(raft: Raft, request: Message, index: int) -> None:
+def respond_to_read(raft: Raft, request: Message, index: int) -> None:
     """Deliver a confirmed read index to the node that requested it, which may be this one."""
     if request.sender in (NO_NODE, raft.id):
         raft.read_states.append(ReadState(index, request.context))
@@ -227,7 +227,7 @@ def begin_read(raft: Raft, request: Message) -> None:
     """Confirm a read at the current commit index, using the lease or else a round of heartbeats."""
     index = raft.log.committed
     if raft.is_alone or raft.lease_until_us > raft.now_us:
-        answer_read(raft, request, index)
+        respond_to_read(raft, request, index)
         return
     raft.reads.add(request, index, raft.id)
     broadcast_heartbeat(raft, request.context)

@@ -18,8 +18,8 @@ from shardforge.raft.state import HURRIES, Raft, Role
 
 def is_caught_up(raft: Raft, node: int) -> bool:
     """Whether a leader has nothing to send to a member."""
-    known = raft.tracker.progress.get(node)
-    return known is not None and known.state is ProgressState.REPLICATE and known.match == raft.log.last_index
+    progress = raft.tracker.progress.get(node)
+    return progress is not None and progress.state is ProgressState.REPLICATE and progress.match == raft.log.last_index
 
 
 def has_quorum_without(raft: Raft, silent: Collection[int]) -> bool:
@@ -33,10 +33,10 @@ def leader_may_sleep(raft: Raft, silent_before_us: int) -> bool:
         return False
     if raft.transferee != NO_NODE or raft.lease_given_up or raft.tracker.configuration.outgoing:
         return False
-    others = {node: known for node, known in raft.tracker.progress.items() if node != raft.id}
-    if any(known.state is ProgressState.SNAPSHOT for known in others.values()):
+    others = {node: progress for node, progress in raft.tracker.progress.items() if node != raft.id}
+    if any(progress.state is ProgressState.SNAPSHOT for progress in others.values()):
         return False
-    silent = {node for node, known in others.items() if known.lease_from < silent_before_us}
+    silent = {node for node, progress in others.items() if progress.lease_from < silent_before_us}
     return has_quorum_without(raft, silent) and all(node in silent or is_caught_up(raft, node) for node in others)
 
 
@@ -52,15 +52,15 @@ def disturbs(raft: Raft, message: Message) -> bool:
     Every message does, except a heartbeat response of the current term from a caught-up follower to its leader.
     Responses to the leader's last heartbeats arrive after it has gone to sleep.
     """
-    is_answer = raft.role is Role.LEADER and message.kind is MessageKind.HEARTBEAT_RESPONSE
-    return not (is_answer and message.term == raft.term and is_caught_up(raft, message.sender))
+    is_heartbeat_response = raft.role is Role.LEADER and message.kind is MessageKind.HEARTBEAT_RESPONSE
+    return not (is_heartbeat_response and message.term == raft.term and is_caught_up(raft, message.sender))
 
 
 def wake_leader(raft: Raft) -> None:
     """Send heartbeats at the next tick, and step down unless a quorum responds within an election timeout."""
     raft.heartbeat_elapsed, raft.election_elapsed = raft.config.heartbeat_ticks, 0
-    for node, known in raft.tracker.progress.items():
-        known.recently_active = node == raft.id
+    for node, progress in raft.tracker.progress.items():
+        progress.recently_active = node == raft.id
 
 
 def wake_follower(raft: Raft, heard_us: int, silent_ticks: int) -> None:
@@ -71,16 +71,16 @@ def wake_follower(raft: Raft, heard_us: int, silent_ticks: int) -> None:
     raft.randomized_election_ticks = max(raft.randomized_election_ticks, silent_ticks + 2 * raft.hurry_ticks)
 
 
-def place_in_line(raft: Raft, group: int) -> int:
+def campaign_rank(raft: Raft, group: int) -> int:
     """The number of voters that campaign before this one if the leader is lost. The order rotates by group."""
-    heirs = sorted(voter for voter in raft.tracker.configuration.voters if voter != raft.lead)
-    return (heirs.index(raft.id) + group) % len(heirs) if raft.id in heirs else len(heirs)
+    candidates = sorted(voter for voter in raft.tracker.configuration.voters if voter != raft.lead)
+    return (candidates.index(raft.id) + group) % len(candidates) if raft.id in candidates else len(candidates)
 
 
-def stand_in_line(raft: Raft, group: int) -> None:
-    """Schedule an early campaign because the leader seems lost, delayed according to `place_in_line`.
+def schedule_ranked_campaign(raft: Raft, group: int) -> None:
+    """Schedule an early campaign because the leader seems lost, delayed according to `campaign_rank`.
 
     The logs of a sleeping group are equal, so campaigning in a fixed order avoids split votes.
     """
     # Set the number of early campaigns to try, and the ticks until the first one.
-    raft.hurries, raft.stands_in = HURRIES, 1 + raft.hurry_ticks * place_in_line(raft, group)
+    raft.hurries, raft.stands_in = HURRIES, 1 + raft.hurry_ticks * campaign_rank(raft, group)

@@ -21,7 +21,7 @@ from shardforge.raft import confchange
 from shardforge.raft.config import Config
 from shardforge.raft.log import RaftLog
 from shardforge.raft.messages import NO_NODE, HardState, Message, MessageKind
-from shardforge.raft.peer_conditions import COUNTED_US_MAX
+from shardforge.raft.peer_conditions import TRUSTED_PROMISE_US_MAX
 from shardforge.raft.progress import Progress
 from shardforge.raft.readindex import ReadIndexQueue, ReadState
 from shardforge.raft.tracker import Tracker
@@ -257,9 +257,9 @@ class Raft:
         If the member's promise is longer or shorter than this leader's default, `sent_at` is shifted by the difference.
         """
         usual_us = self.config.election_timeout_us
-        counted_us = min(promised_us or usual_us + longer_us, COUNTED_US_MAX)
+        counted_us = min(promised_us or usual_us + longer_us, TRUSTED_PROMISE_US_MAX)
         if sent_at and counted_us != usual_us:
-            sent_at += self.config.trusted_us(counted_us) - self.config.lease_us
+            sent_at += self.config.drift_adjusted_us(counted_us) - self.config.lease_us
         if sent_at > progress.lease_from:
             progress.lease_from = sent_at
 

@@ -63,9 +63,9 @@ class Tracker:
 
     def lease_from(self) -> int:
         """The latest send time that a quorum has acknowledged."""
-        answered = {node: progress.lease_from for node, progress in self.progress.items()}
+        sent_times = {node: progress.lease_from for node, progress in self.progress.items()}
         configuration = self.configuration
-        return quorum.joint_index(configuration.incoming, configuration.outgoing, answered)
+        return quorum.joint_index(configuration.incoming, configuration.outgoing, sent_times)
 
     def tally(self) -> VoteResult:
         """The result of the current election so far."""

@@ -24,7 +24,7 @@ from shardforge.ports import CALL_SECONDS, Network
 from shardforge.versions import OLDEST, ClusterVersion
 
 NOTHING = type(None)
-PATIENT_SECONDS = 24 * 3600.0
+LONG_CALL_SECONDS = 24 * 3600.0
 """The timeout of a call whose work grows with the shard's size and is bounded by the callee.
 
 A lost connection fails the call sooner.

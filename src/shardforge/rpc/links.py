@@ -80,7 +80,7 @@ class Links[M]:
                 link.filling = True
             link.batches[-1][0].append(message)
         if link.task is None:
-            link.task = spawn(self._carry(incarnation, link), name=self._method.name)
+            link.task = spawn(self._send_batches(incarnation, link), name=self._method.name)
 
     def delivery(self, incarnation: int) -> asyncio.Future[None] | None:
         """Return a future that completes when the process has received all messages so far, or has died.
@@ -112,7 +112,7 @@ class Links[M]:
         for link in before.values():
             link.close()
 
-    async def _carry(self, incarnation: int, link: _Link[M]) -> None:
+    async def _send_batches(self, incarnation: int, link: _Link[M]) -> None:
         while link.batches:
             link.filling &= len(link.batches) > 1
             batch = link.sent + 1, link.batches[0][0]

@@ -29,7 +29,7 @@ from shardforge.versions import VersionGate
 AGAIN_SECONDS: Final = 0.05
 CONTROLLER_BACKOFF: Final = Backoff(0.02, 0.1)
 
-_HEAD: Final = struct.Struct(">II")
+_HEADER: Final = struct.Struct(">II")
 """The header of each call: the incarnations of the sender and of the intended recipient."""
 _WHICHEVER: Final = 0
 """Addresses whichever incarnation is running on the node."""
@@ -107,10 +107,10 @@ class ProcessCalls(Caller):
         self._network.serve(method.name, partial(self._on_call, method))
 
     async def _on_call(self, method: Method[Any, Any], _node: NodeId, body: bytes) -> bytes:
-        process, (sender, meant) = self._process, _HEAD.unpack_from(body)
+        process, (sender, meant) = self._process, _HEADER.unpack_from(body)
         if not await process.is_listed(sender) or not process.alive or meant not in (_WHICHEVER, process.incarnation):
             raise ConsensusError("one of the two processes has ended")
-        return packed(await self._handlers[method.name](sender, unpacked(body[_HEAD.size :], method.takes)))
+        return packed(await self._handlers[method.name](sender, unpacked(body[_HEADER.size :], method.takes)))
 
     async def to[A, R](self, node: NodeId | None, method: Method[A, R], argument: A, meant: int = _WHICHEVER) -> R:
         """Call a node's process once. Raises the handler's error, NetworkError, or 57P03 if the process is absent."""
@@ -120,18 +120,18 @@ class ProcessCalls(Caller):
             raise ConsensusError("the process is not there")
         if node == self._node:
             return cast("R", await self._handlers[method.name](process.incarnation, argument))
-        body = _HEAD.pack(process.incarnation, meant) + packed(argument)
-        sent = self._network.call(node, method.name, body, method.seconds)
+        body = _HEADER.pack(process.incarnation, meant) + packed(argument)
+        response = self._network.call(node, method.name, body, method.seconds)
         # Stop waiting for an unresponsive node once its process is dead, or once the controller changes.
-        ends = process.controller_listeners if meant == _WHICHEVER else process.listeners
-        give_up = partial(self._give_up, meant, sent)
-        ends.append(give_up)
+        listeners = process.controller_listeners if meant == _WHICHEVER else process.listeners
+        give_up = partial(self._fail_if_dead, meant, response)
+        listeners.append(give_up)
         try:
-            return unpacked(await sent, method.gives)
+            return unpacked(await response, method.gives)
         finally:
-            ends.remove(give_up)
+            listeners.remove(give_up)
 
-    def _give_up(self, meant: int, sent: asyncio.Future[bytes]) -> None:
+    def _fail_if_dead(self, meant: int, sent: asyncio.Future[bytes]) -> None:
         if meant not in self._process.roster and not sent.done():
             sent.set_exception(NetworkError("the called process is no longer available", "08006"))
 
@@ -179,22 +179,22 @@ class ProcessCalls(Caller):
         Unless `only` restricts the recipients, the roster is refreshed at the end, and the calls repeat until no new
         process appears.
         """
-        found: dict[int, R] = {}
+        results: dict[int, R] = {}
         fresh = only is not None
         while True:
-            due = [one for one in self._others() if one not in found and (only is None or one in only)]
-            if not due and fresh:
-                return found
-            tasks = [self._tasks.spawn(self._insist(one, method, argument, found)) for one in due]
+            pending = [one for one in self._others() if one not in results and (only is None or one in only)]
+            if not pending and fresh:
+                return results
+            tasks = [self._tasks.spawn(self._insist(one, method, argument, results)) for one in pending]
             try:
                 if tasks:
                     await asyncio.gather(*tasks)
             finally:
                 for task in tasks:
                     task.cancel()
-            fresh = only is not None or await self._refreshed()
+            fresh = only is not None or await self._try_refresh()
 
-    async def _refreshed(self) -> bool:
+    async def _try_refresh(self) -> bool:
         with suppress(ConsensusError):
             await self._process.refresh()
             return True

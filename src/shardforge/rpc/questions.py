@@ -56,7 +56,7 @@ class Question[S: Respondent, A, R]:
         others = await self.ask_others(instance, argument)
         return [await self._answer(instance, argument), *others]
 
-    async def ask_living(self, instance: S, argument: A) -> list[R]:
+    async def ask_all_live(self, instance: S, argument: A) -> list[R]:
         """Like `ask_all`, but wait for an unresponsive process until it is declared dead."""
         membership = instance.membership
         others = {} if membership is None else await membership.calls.everywhere(self.method, argument)
@@ -80,7 +80,7 @@ class Question[S: Respondent, A, R]:
         nodes = dict(membership.roster)
         return {nodes[one]: answer for one, answer in (await membership.calls.gather(self.method, argument)).items()}
 
-    async def ask_home(self, instance: S, process_id: int, argument: A) -> R | None:
+    async def ask_session_owner(self, instance: S, process_id: int, argument: A) -> R | None:
         """Query the process that owns a session. Returns None if that process is gone or does not respond."""
         membership = instance.membership
         if membership is None or process_id in instance.sessions:

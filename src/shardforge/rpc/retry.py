@@ -36,11 +36,11 @@ def is_unanswered(error: DatabaseError) -> bool:
     return isinstance(error, NetworkError) or error.sqlstate == "57P03"
 
 
-def any_error(meaning: str) -> Callable[[DatabaseError], bool]:
+def any_error(description: str) -> Callable[[DatabaseError], bool]:
     """Return a predicate that logs and retries every error, for background work that has no caller to report to."""
 
     def logged(error: DatabaseError) -> bool:
-        log.debug("%s: %s", meaning, error)
+        log.debug("%s: %s", description, error)
         return True
 
     return logged

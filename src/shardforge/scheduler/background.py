@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from shardforge.ports import Clock
 
-REST_FACTOR: Final = 4
+SLEEP_FACTOR: Final = 4
 """While clients are active, the work sleeps four times as long as it has run."""
 WORK_NS_MIN: Final = 1_000_000
 """The minimum work before a sleep. Shorter steps are accumulated, because timers have no finer resolution."""
@@ -28,7 +28,7 @@ class Background[T]:
         self._clock = clock
         self._statements = statements
         self._seen = statements()
-        self._expected_until_ns = 0
+        self._active_until_ns = 0
 
     def __await__(self) -> Generator[Any, None, T]:
         steps, now, worked_ns = self._work.__await__(), self._clock.monotonic_ns, 0
@@ -46,14 +46,14 @@ class Background[T]:
             try:
                 yield awaited
                 if worked_ns >= WORK_NS_MIN:
-                    rest_ns, worked_ns = REST_FACTOR * worked_ns, 0
+                    sleep_ns, worked_ns = SLEEP_FACTOR * worked_ns, 0
                     if self._has_clients():
-                        yield from self._clock.sleep(rest_ns / 1e9).__await__()
+                        yield from self._clock.sleep(sleep_ns / 1e9).__await__()
             except BaseException as error:  # noqa: BLE001 - rethrown into the work at its await
                 failure = error
 
     def _has_clients(self) -> bool:
         count, now_ns = self._statements(), self._clock.monotonic_ns()
         if count != self._seen:
-            self._seen, self._expected_until_ns = count, now_ns + RECENT_NS
-        return now_ns < self._expected_until_ns
+            self._seen, self._active_until_ns = count, now_ns + RECENT_NS
+        return now_ns < self._active_until_ns

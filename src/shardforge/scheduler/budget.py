@@ -18,13 +18,13 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.waiting import Signal
 
-LEAST_PART: Final = 8
+STATEMENT_SHARE_DIVISOR: Final = 8
 """Statements are guaranteed an eighth of the limit, so that no other consumer can starve them."""
 STEP_BYTES: Final = 1 << 20
 """Memory is reported to the budget in increments of this size, so a small statement never touches it."""
 WAIT_SECONDS: Final = 10.0
 """How long a statement waits for other consumers to release memory."""
-LASTING: Final = ("program", "caches", "vectors")
+PINNED_CONSUMERS: Final = ("program", "caches", "vectors")
 """The consumers that never release memory under pressure."""
 
 
@@ -69,7 +69,7 @@ class Budget:
     @property
     def room(self) -> int:
         """The bytes that statements can still allocate."""
-        return max(min(self.free, self.measured_room), self.limit // LEAST_PART - self.statements)
+        return max(min(self.free, self.measured_room), self.limit // STATEMENT_SHARE_DIVISOR - self.statements)
 
     @property
     def room_before_spilling(self) -> int:
@@ -84,20 +84,20 @@ class Budget:
 
         The consumer may take memory that statements use, except for their guaranteed eighth of the limit.
         """
-        least = self.limit // LEAST_PART
-        return max(self.free + self.statements - least, least - used)
+        guaranteed = self.limit // STATEMENT_SHARE_DIVISOR
+        return max(self.free + self.statements - guaranteed, guaranteed - used)
 
     @property
     def room_for_columns(self) -> int:
-        """The most that the columnar copy may use: the limit minus the `LASTING` consumers and the
+        """The most that the columnar copy may use: the limit minus the `PINNED_CONSUMERS` consumers and the
         statements' eighth.
         """
-        return self.room_for_messages - self.limit // LEAST_PART
+        return self.room_for_messages - self.limit // STATEMENT_SHARE_DIVISOR
 
     @property
     def room_for_messages(self) -> int:
-        """The limit minus the `LASTING` consumers. Waiting can never free more than this."""
-        return self.limit - sum([self.users[name]() for name in LASTING if name in self.users])
+        """The limit minus the `PINNED_CONSUMERS` consumers. Waiting can never free more than this."""
+        return self.limit - sum([self.users[name]() for name in PINNED_CONSUMERS if name in self.users])
 
     def refusal(self) -> QueryError:
         """Build the out-of-memory error for a statement."""

@@ -27,7 +27,7 @@ SHORT: Final = 8 * CHUNK
 """The maximum length of a sequence that is stored as a plain tuple."""
 SAMPLED: Final = 64
 """The sampling interval at which `sorted_keys` picks candidates for its partition bounds."""
-RUNS_AGED: Final = 100_000 // SHORT
+RUNS_PER_COLLECTION: Final = 100_000 // SHORT
 """The number of sorted runs between explicit collections of Python's young generations.
 
 The runs are too few objects to trigger a collection themselves. The collector would otherwise scan all their items at
@@ -44,8 +44,8 @@ class Chunks[T](Sequence[T]):
     def __init__(self, chunks: list[tuple[T, ...]], items: Iterable[T]) -> None:
         """`chunks` are full chunks, which other sequences may share. `items` follow them."""
         self._chunks = chunks
-        left = iter(items)
-        while chunk := tuple(islice(left, CHUNK)):
+        iterator = iter(items)
+        while chunk := tuple(islice(iterator, CHUNK)):
             chunks.append(chunk)
             yield_point()
         self._count = (len(chunks) - 1) * CHUNK + len(chunks[-1])
@@ -75,17 +75,17 @@ class Chunks[T](Sequence[T]):
     def __getitem__(self, at: slice) -> Sequence[T]: ...
     def __getitem__(self, at: int | slice) -> T | Sequence[T]:
         if not isinstance(at, slice):
-            number, place = divmod(range(self._count)[at] if at < 0 else at, CHUNK)
-            return self._chunks[number][place]
-        places = range(self._count)[at]
-        if places.step != 1:
-            return frozen(map(self.__getitem__, places))
-        first, skipped = divmod(places.start, CHUNK)
-        chunks = self._chunks[first : places.stop // CHUNK + 1]
-        if skipped or len(places) <= SHORT:
-            return frozen(islice(chain.from_iterable(chunks), skipped, skipped + len(places)))
-        full, rest = divmod(len(places), CHUNK)
-        return Chunks(chunks[:full], chunks[full][:rest] if rest else ())
+            number, offset = divmod(range(self._count)[at] if at < 0 else at, CHUNK)
+            return self._chunks[number][offset]
+        indexes = range(self._count)[at]
+        if indexes.step != 1:
+            return frozen(map(self.__getitem__, indexes))
+        first, skipped = divmod(indexes.start, CHUNK)
+        chunks = self._chunks[first : indexes.stop // CHUNK + 1]
+        if skipped or len(indexes) <= SHORT:
+            return frozen(islice(chain.from_iterable(chunks), skipped, skipped + len(indexes)))
+        full, remainder = divmod(len(indexes), CHUNK)
+        return Chunks(chunks[:full], chunks[full][:remainder] if remainder else ())
 
     def followed_by(self, items: Iterable[T]) -> Chunks[T]:
         """Return this sequence with `items` appended."""
@@ -141,12 +141,12 @@ def frozen[T](items: Iterable[T]) -> Sequence[T]:
     """Like `tuple(items)`, but returns `Chunks` for a long sequence."""
     if (type(items) is tuple and len(items) <= SHORT) or type(items) is Chunks:
         return items
-    left = iter(items)
-    first = tuple(islice(left, SHORT + 1))
-    return first if len(first) <= SHORT else Chunks([], chain(first, left))
+    iterator = iter(items)
+    first = tuple(islice(iterator, SHORT + 1))
+    return first if len(first) <= SHORT else Chunks([], chain(first, iterator))
 
 
-def in_a_row[T](first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
+def concatenated[T](first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
     """Concatenate sequences."""
     return first.followed_by(chain(*others)) if isinstance(first, Chunks) else frozen(chain(first, *others))
 
@@ -193,11 +193,11 @@ def sorted_keys(keys: Iterable[bytes]) -> Pile[bytes]:
 
 
 def _sorted_runs(items: Iterable[Any], key: Callable[[Any], Any] | None, descending: bool) -> list[list[Any]]:
-    left = iter(items)
+    iterator = iter(items)
     runs = []
-    while run := sorted(islice(left, SHORT), key=key, reverse=descending):
+    while run := sorted(islice(iterator, SHORT), key=key, reverse=descending):
         runs.append(run)
-        if not len(runs) % RUNS_AGED:
+        if not len(runs) % RUNS_PER_COLLECTION:
             gc.collect(1)
         yield_point()
     return runs

@@ -36,9 +36,9 @@ class Failures:
         if isinstance(error, _EXPECTED):
             return
         self.count += 1
-        places = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
-        if places[-1] not in self._logged:  # otherwise one bug would log a traceback for every statement
-            self._logged.add(places[-1])
+        locations = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
+        if locations[-1] not in self._logged:  # otherwise one bug would log a traceback for every statement
+            self._logged.add(locations[-1])
             log.error(MESSAGE, exc_info=error)
 
 

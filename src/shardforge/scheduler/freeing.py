@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from sys import getrefcount
 from typing import Any, Final
 
-FREED_AT_ONCE: Final = 10_000
+FREE_BATCH_ROWS: Final = 10_000
 """The number of rows that can be freed in about a millisecond."""
-TREE_STEPS: Final = FREED_AT_ONCE // 4
+TREE_STEPS: Final = FREE_BATCH_ROWS // 4
 """The number of objects in a tree that can be freed in the same time."""
 _ITEMS: Final = 64
 """The number of items removed from a container in one step."""
@@ -33,51 +33,51 @@ def untrack(rows: list[Any]) -> None:
     _untrack(rows)
 
 
-def freed_rows(rows: list[Any], at_once: int) -> Iterator[None]:
+def freed_rows(rows: list[Any], batch_size: int) -> Iterator[None]:
     while rows:
-        del rows[-at_once:]
+        del rows[-batch_size:]
         yield
 
 
-def freed_trees(left: list[Any]) -> Iterator[None]:
-    while left:
+def freed_trees(pending: list[Any]) -> Iterator[None]:
+    while pending:
         for _ in range(TREE_STEPS):
-            if left:
-                _free_last(left)
+            if pending:
+                _free_last(pending)
         yield
 
 
-def _references(left: list[Any]) -> int:
-    return getrefcount(left[-1])
+def _references(pending: list[Any]) -> int:
+    return getrefcount(pending[-1])
 
 
-_ALONE: Final = _references([object()])
+_SOLE_REFCOUNT: Final = _references([object()])
 """The reference count of an item that only its list references.
 
 It is measured, because compiled code may count differently.
 """
 
 
-def _free_last(left: list[Any]) -> None:
+def _free_last(pending: list[Any]) -> None:
     """Take a few items out of the last container, and free it once it is empty. A shared container is left intact."""
-    others = _references(left) > _ALONE
-    item = left.pop()
-    if others:
+    is_shared = _references(pending) > _SOLE_REFCOUNT
+    item = pending.pop()
+    if is_shared:
         return
     if isinstance(item, list):
-        some = item[-_ITEMS:]
+        tail = item[-_ITEMS:]
         del item[-_ITEMS:]
-        if len(some) == _ITEMS:
-            left.append(item)
-        left.extend(some)
+        if len(tail) == _ITEMS:
+            pending.append(item)
+        pending.extend(tail)
     elif type(item) is dict:
         if len(item) <= _ITEMS:
-            left.extend(item.values())
+            pending.extend(item.values())
         else:
-            left.append(item)
-            left.extend([item.popitem() for _ in range(_ITEMS)])
+            pending.append(item)
+            pending.extend([item.popitem() for _ in range(_ITEMS)])
     elif type(item) is tuple:
-        left.extend(item)
+        pending.extend(item)
     # An object with a finalizer frees its own contents.
     elif gc.is_tracked(item) and not hasattr(type(item), "__del__"):
-        left.extend(gc.get_referents(item))
+        pending.extend(gc.get_referents(item))

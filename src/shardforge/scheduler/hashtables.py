@@ -95,10 +95,10 @@ def distinct[K](keys: Collection[K]) -> list[K]:
 
 def key_set[K](keys: Iterable[K]) -> MutableMapping[K, None]:
     """Like `set(keys)`, but yields periodically."""
-    left = iter(keys)
-    found: MutableMapping[K, None] = dict.fromkeys(islice(left, ROWS))
-    while some := dict.fromkeys(islice(left, ROWS)):
-        found.update(some)
+    iterator = iter(keys)
+    found: MutableMapping[K, None] = dict.fromkeys(islice(iterator, ROWS))
+    while batch := dict.fromkeys(islice(iterator, ROWS)):
+        found.update(batch)
         found = roomy(found)
         yield_point()
     return found

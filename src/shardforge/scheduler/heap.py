@@ -22,7 +22,7 @@ TRIMS: Final = 3
 """The number of trims after heavy work. Its memory is freed incrementally, so a single trim would be too early."""
 _REUSED_BYTES_MAX: Final = 31 << 20
 """glibc always allocates blocks of 32 MB or more directly from the operating system."""
-_KEPT_FACTOR: Final = 4
+_RETAIN_FACTOR: Final = 4
 _TRIM_THRESHOLD: Final = re.compile(r"glibc\.malloc\.trim_threshold=(\d+)(?::|$)")
 _M_TRIM_THRESHOLD: Final = -1
 _INT_MAX: Final = (1 << 31) - 1
@@ -45,9 +45,9 @@ def reuse_large_blocks() -> None:
     bytes(_REUSED_BYTES_MAX)
 
 
-def keep_freed() -> None:
+def retain_freed_memory() -> None:
     """Make a node's heaps retain more freed memory, for streaming many blocks. `trimming_job` resets this."""
-    _set_trim_threshold(_KEPT_FACTOR)
+    _set_trim_threshold(_RETAIN_FACTOR)
 
 
 def _set_trim_threshold(factor: int) -> None:
@@ -85,17 +85,17 @@ class Trims:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._least = limit
-        self._owed = 0
+        self._min_resident = limit
+        self._pending_trims = 0
 
     def is_due(self, resident: int, *, busy: bool) -> bool:
         """Whether to trim now. `busy` means that statements or transactions hold a lot of memory."""
-        self._least = min(self._least, resident)
-        if busy or resident > self._least + GROWTH_BYTES:
-            self._least, self._owed = resident, TRIMS
-        if not self._owed or (busy and resident < self._limit // 2):
+        self._min_resident = min(self._min_resident, resident)
+        if busy or resident > self._min_resident + GROWTH_BYTES:
+            self._min_resident, self._pending_trims = resident, TRIMS
+        if not self._pending_trims or (busy and resident < self._limit // 2):
             return False
-        self._owed -= 1
+        self._pending_trims -= 1
         return True
 
 

@@ -161,13 +161,13 @@ class Runner:
 
     def _note_failure(self, job: Job, error: BaseException) -> None:
         self._forget_old_failures()
-        now, status, (shortest, longest) = self._now(), self._statuses[job.name], job.backoff
+        now, status, (min_backoff, max_backoff) = self._now(), self._statuses[job.name], job.backoff
         key = job.name, job.subject
         is_due = key not in self._streaks if job.is_urgent else now - self._logged_at.get(job.name, -inf) >= LOG_SECONDS
         first, last, pause, *_ = self._streaks.get(key, _Streak(now, now, 0.0, 0.0))
         lasted = max(0.0, now - last - pause)
-        self._streaks[key] = _Streak(first, now, min(max(2 * pause, shortest), longest), lasted, job.is_urgent)
-        level, text = _described(error)
+        self._streaks[key] = _Streak(first, now, min(max(2 * pause, min_backoff), max_backoff), lasted, job.is_urgent)
+        level, text = _level_and_text(error)
         if text != status.error or is_due:
             self._logged_at[job.name] = now
             level = level if now - first < FAILING_SECONDS else max(level, logging.WARNING)
@@ -185,7 +185,7 @@ class Runner:
         return self._clock.monotonic_ns() / 1e9
 
 
-def _described(error: BaseException) -> tuple[int, str]:
+def _level_and_text(error: BaseException) -> tuple[int, str]:
     """The log level and the text of an error."""
     if not isinstance(error, _EXPECTED):
         return logging.ERROR, f"internal error ({type(error).__name__})"

@@ -20,7 +20,7 @@ KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 40_000, small=8)
 _NO_PARTS: Final[list[Any]] = []
 
 
-def _owner(key: object) -> int:
+def _partition_index(key: object) -> int:
     return OWNERS[hash(key) % SLOTS]
 
 
@@ -38,10 +38,10 @@ class KeyTable[V]:
         self._further = 0
         """The number of keys in `_parts`."""
 
-    def _home(self, key: bytes) -> dict[bytes, V]:
+    def _dict_for(self, key: bytes) -> dict[bytes, V]:
         """The dictionary that contains the key, or the first one if the key is absent."""
         if self._further:
-            part = self._parts[_owner(key)]
+            part = self._parts[_partition_index(key)]
             if key in part:
                 return part
         return self._first
@@ -57,7 +57,7 @@ class KeyTable[V]:
         return len(self._first) + self._further > 0
 
     def __contains__(self, key: object) -> bool:
-        return key in self._first or (self._further > 0 and key in self._parts[_owner(key)])
+        return key in self._first or (self._further > 0 and key in self._parts[_partition_index(key)])
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._first) if self._divided is None else chain.from_iterable(self.parts())
@@ -69,16 +69,16 @@ class KeyTable[V]:
         return chain.from_iterable([part.items() for part in self.parts()])
 
     def __getitem__(self, key: bytes) -> V:
-        return self._home(key)[key]
+        return self._dict_for(key)[key]
 
     def get(self, key: bytes) -> V | None:
         """The key's value, or None if the key is absent."""
-        home = self._home(key)
+        home = self._dict_for(key)
         return home.get(key) if len(home) else None
 
     def pairs(self, keys: Iterable[bytes]) -> list[tuple[bytes, V]]:
         """Return each key with its value. All the keys must be present."""
-        return [(key, self._home(key)[key]) for key in keys]
+        return [(key, self._dict_for(key)[key]) for key in keys]
 
     def has_any(self, keys: Collection[bytes]) -> bool:
         """Whether any of the keys is present."""
@@ -89,12 +89,12 @@ class KeyTable[V]:
     def __setitem__(self, key: bytes, value: V) -> None:
         first = self._first
         if len(first) < KEYS_MAX or key in first:
-            self._home(key)[key] = value
+            self._dict_for(key)[key] = value
             return
         if self._divided is None:
             divided: PartitionedDict[bytes, V] = PartitionedDict(())
             self._divided, self._parts = divided, divided.parts
-        part = self._parts[_owner(key)]
+        part = self._parts[_partition_index(key)]
         before = len(part)
         part[key] = value
         self._further += len(part) - before
@@ -105,7 +105,7 @@ class KeyTable[V]:
             self[key] = value
 
     def __delitem__(self, key: bytes) -> None:
-        home = self._home(key)
+        home = self._dict_for(key)
         del home[key]
         if home is not self._first:
             self._further -= 1

@@ -29,7 +29,7 @@ from typing import Any, Final
 
 from shardforge import unpatched
 from shardforge.errors import QueryError
-from shardforge.scheduler.budget import LEAST_PART, STEP_BYTES, WAIT_SECONDS, Budget
+from shardforge.scheduler.budget import STATEMENT_SHARE_DIVISOR, STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.heap import trim
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 
@@ -77,9 +77,9 @@ class Meter:
         """The statements whose every step is measured."""
         self.promised = 0
         """The bytes that threads are about to allocate for statements."""
-        self._least = sys.maxsize
+        self._min_resident = sys.maxsize
         """The lowest resident size since the meter began to watch statements."""
-        self._settled = 0
+        self._baseline = 0
         """The resident size that remained after waiting, if that is still above the limit, and otherwise 0.
 
         A very large catalog can cause this, for example.
@@ -88,9 +88,9 @@ class Meter:
     def room(self) -> int:
         """Measure the bytes that watched statements can still allocate, and report them to the budget."""
         limit, resident = self.budget.limit, self.resident()
-        self._least = min(self._least, resident)
-        self._settled = min(self._settled, resident) if resident > limit else 0
-        ceiling = self._settled + limit // LEAST_PART if self._settled else limit - limit // MARGIN_PART
+        self._min_resident = min(self._min_resident, resident)
+        self._baseline = min(self._baseline, resident) if resident > limit else 0
+        ceiling = self._baseline + limit // STATEMENT_SHARE_DIVISOR if self._baseline else limit - limit // MARGIN_PART
         self.budget.measured_room = ceiling - resident - self.promised - self.budget.arriving
         return self.budget.measured_room
 
@@ -100,14 +100,14 @@ class Meter:
         If the process is still above its limit, its size becomes the baseline. Statements may then allocate their
         guaranteed eighth of the limit on top of that baseline.
         """
-        self._settled = self._least if self._least > self.budget.limit else 0
+        self._baseline = self._min_resident if self._min_resident > self.budget.limit else 0
 
     def forget(self, statement: _Metered[Any]) -> None:
         """Stop watching a statement that has ended."""
         self.watched.remove(statement)
         self.promised -= statement.promised
         if not self.watched:
-            self._least = self.budget.measured_room = sys.maxsize
+            self._min_resident = self.budget.measured_room = sys.maxsize
 
 
 class _Metered[T]:
@@ -128,7 +128,7 @@ class _Metered[T]:
         self._meter = meter
 
     def __await__(self) -> Generator[Any, None, T]:
-        meter, steps, worked = self._meter, self._work.__await__(), 0.0
+        meter, steps, run_seconds = self._meter, self._work.__await__(), 0.0
         failure: BaseException | None = None
         try:
             while True:
@@ -140,8 +140,8 @@ class _Metered[T]:
                     meter.running, failure = outer, None  # its traceback references this frame
                 if before:
                     self._count(meter.resident() - before)
-                elif (worked := worked + perf_counter() - began) > SAMPLE_SECONDS:
-                    worked = 0.0
+                elif (run_seconds := run_seconds + perf_counter() - began) > SAMPLE_SECONDS:
+                    run_seconds = 0.0
                     self.watch_if_near(0)
                 try:
                     yield awaited
@@ -178,7 +178,7 @@ class _Metered[T]:
         meter.promised -= self.promised
         self.size, self.promised = self.size + self.promised, 0
         try:
-            if self.lacks(self.wanted) and not await self._gets_room():
+            if self.lacks(self.wanted) and not await self._wait_for_room():
                 self.is_refused = True
                 raise RefusedError(meter.budget, may_be_handled=meter.resident() <= meter.budget.limit)
         finally:
@@ -191,25 +191,25 @@ class _Metered[T]:
         """
         return self._meter.room() < size and self.size + size > SMALL_BYTES and not self.is_spared
 
-    async def _gets_room(self) -> bool:
+    async def _wait_for_room(self) -> bool:
         """Wait for room while memory is being freed, or while a larger statement may still finish or be aborted."""
         meter, loop = self._meter, asyncio.get_running_loop()
-        end, best, polls = loop.time() + WAIT_SECONDS, meter.room(), 0
-        while polls < SETTLED_POLLS and loop.time() < end:
+        deadline, best, polls = loop.time() + WAIT_SECONDS, meter.room(), 0
+        while polls < SETTLED_POLLS and loop.time() < deadline:
             await unpatched.sleep(POLL_SECONDS)
             waiting = [one for one in meter.watched if one.wanted]
-            if self is max(waiting, key=_need):  # only the largest waiter trims the heap, on behalf of all
+            if self is max(waiting, key=_projected_size):  # only the largest waiter trims the heap, on behalf of all
                 await asyncio.to_thread(trim)
             room = meter.room()
             if room >= self.wanted:
                 return True
-            polls = 0 if room > best + STEP_BYTES or self is not max(meter.watched, key=_need) else polls + 1
+            polls = 0 if room > best + STEP_BYTES or self is not max(meter.watched, key=_projected_size) else polls + 1
             best = max(best, room)
         meter.settle()
         return meter.room() >= self.wanted
 
 
-def _need(statement: _Metered[Any]) -> int:
+def _projected_size(statement: _Metered[Any]) -> int:
     return statement.size + statement.wanted
 
 

@@ -41,11 +41,11 @@ class SharedMap[K, V](MutableMapping[K, V]):
 
     def copy(self) -> SharedMap[K, V]:
         """Return a copy, in constant time."""
-        made: SharedMap[K, V] = SharedMap.__new__(SharedMap)
-        made._grid, made._size = self._grid, self._size
-        made._room, made._rows, made._columns = self._room, self._rows, self._columns
-        made._own = self._own = None
-        return made
+        clone: SharedMap[K, V] = SharedMap.__new__(SharedMap)
+        clone._grid, clone._size = self._grid, self._size
+        clone._room, clone._rows, clone._columns = self._room, self._rows, self._columns
+        clone._own = self._own = None
+        return clone
 
     def is_copy_of(self, other: SharedMap[K, V]) -> bool:
         """Whether neither map has been edited since one was copied from the other."""
@@ -117,19 +117,19 @@ class SharedMap[K, V](MutableMapping[K, V]):
 
     def _edited(self, key: K) -> dict[K, V]:
         """Return the key's dictionary for writing, copying it first if it is shared."""
-        code, own = hash(key), self._own
-        if own is None:
-            own = self._own = set()
+        code, unshared = hash(key), self._own
+        if unshared is None:
+            unshared = self._own = set()
             self._grid = self._grid.copy()
-        number, place = code % self._rows, code % self._columns
-        row = self._grid[number]
-        if id(row) not in own:
-            row = self._grid[number] = row.copy()
-            own.add(id(row))
-        if id(row[place]) not in own:
-            row[place] = row[place].copy()
-            own.add(id(row[place]))
-        return row[place]
+        row_index, column_index = code % self._rows, code % self._columns
+        row = self._grid[row_index]
+        if id(row) not in unshared:
+            row = self._grid[row_index] = row.copy()
+            unshared.add(id(row))
+        if id(row[column_index]) not in unshared:
+            row[column_index] = row[column_index].copy()
+            unshared.add(id(row[column_index]))
+        return row[column_index]
 
     def _merged(self) -> dict[K, V]:
         merged: dict[K, V] = {}
@@ -139,12 +139,12 @@ class SharedMap[K, V](MutableMapping[K, V]):
 
     def _spread(self, entries: Mapping[K, V]) -> None:
         """Rehash all entries into a new grid that is large enough for them."""
-        room, rows, columns = next(grid for grid in _GRIDS if self._size <= grid[0])
+        capacity, rows, columns = next(grid for grid in _GRIDS if self._size <= grid[0])
         grid: list[list[dict[K, V]]] = [[{} for _ in range(columns)] for _ in range(rows)]
         for key, value in entries.items():
             code = hash(key)
             grid[code % rows][code % columns][key] = value
-        self._grid, self._room, self._rows, self._columns, self._own = grid, room, rows, columns, None
+        self._grid, self._room, self._rows, self._columns, self._own = grid, capacity, rows, columns, None
 
 
 def _differing[T](ours: list[T], theirs: list[T]) -> Iterator[tuple[T, T]]:

@@ -61,17 +61,17 @@ def gathered(pieces: Sequence[bytes], size: int) -> list[bytes]:
     """Coalesce small pieces for writing to a socket. `size` is the total length. Large pieces are not copied."""
     if size <= PIECE:
         return [b"".join(pieces)]
-    found: list[bytes] = []
+    chunks: list[bytes] = []
     small: list[bytes] = []
     for piece in pieces:
         if len(piece) <= SMALL:
             small.append(piece)
             continue
-        found.append(b"".join(small))
-        found.append(piece)
+        chunks.append(b"".join(small))
+        chunks.append(piece)
         small = []
-    found.append(b"".join(small))
-    return [data for data in found if data]
+    chunks.append(b"".join(small))
+    return [data for data in chunks if data]
 
 
 def encoded(text: str, errors: str = "strict") -> bytes:
@@ -97,19 +97,19 @@ def grown(pieces: Iterable[str]) -> str:
 
     A long string grows only while there is enough memory for a copy of it, because most consumers copy it in one call.
     """
-    found = ""
-    width, checked = 1, 0
+    result = ""
+    width, checked_bytes = 1, 0
     for piece in pieces:
-        length = len(found) + len(piece)
+        length = len(result) + len(piece)
         if length > PIECE:
-            if not checked:
-                width = _width(found)
+            if not checked_bytes:
+                width = _width(result)
             width = max(width, _width(piece))
-            if length * width > checked + PIECE:
-                checked = length * width
-                make_room(checked)
-        found += piece  # compiled code appends in place only if both are declared as str
-    return found
+            if length * width > checked_bytes + PIECE:
+                checked_bytes = length * width
+                make_room(checked_bytes)
+        result += piece  # compiled code appends in place only if both are declared as str
+    return result
 
 
 def _width(text: str) -> int:
@@ -139,10 +139,10 @@ def decoded(data: bytes) -> str:
     """`data.decode()`. Raises: UnicodeDecodeError, with positions relative to the whole input."""
     if len(data) <= PIECE:
         return data.decode()
-    return grown(_decoded(data))
+    return grown(_decoded_pieces(data))
 
 
-def _decoded(data: bytes) -> Iterator[str]:
+def _decoded_pieces(data: bytes) -> Iterator[str]:
     start, total = 0, len(data)
     while start < total:
         end = min(start + PIECE, total)
@@ -172,7 +172,7 @@ def run_end(run: re.Pattern[str], text: str, start: int) -> int:
         yield_point()
 
 
-def _fewer(characters: Any) -> Any:
+def _deduplicated(characters: Any) -> Any:
     """Remove most duplicates from a set of characters or bytes, because each call of `strip` scans all of them."""
     if len(characters) <= SMALL:
         return characters
@@ -184,7 +184,7 @@ def left_stripped(value: Any, characters: Any) -> Any:
     """`value.lstrip(characters)`, of text or bytes."""
     if (len(value) or 1) * len(characters) <= SMALL:
         return value.lstrip(characters)
-    characters = _fewer(characters)
+    characters = _deduplicated(characters)
     start = 0
     for piece in slices(value, SMALL // len(characters) or 1):
         kept = len(piece.lstrip(characters))
@@ -198,7 +198,7 @@ def right_stripped(value: Any, characters: Any) -> Any:
     """`value.rstrip(characters)`."""
     if (len(value) or 1) * len(characters) <= SMALL:
         return value.rstrip(characters)
-    characters = _fewer(characters)
+    characters = _deduplicated(characters)
     size = SMALL // len(characters) or 1
     for end in range(len(value), 0, -size):
         start = max(end - size, 0)
@@ -219,12 +219,12 @@ def enclosed(first: str, texts: Sequence[str], separator: str, last: str) -> str
     """`first + separator.join(texts) + last`."""
     if len(texts) <= TEXTS and _are_short(texts, separator):
         return first + separator.join(texts) + last
-    return grown(chain((first,), between(_portions(texts, separator), separator), (last,)))
+    return grown(chain((first,), between(_joined_batches(texts, separator), separator), (last,)))
 
 
-def _portions(texts: Sequence[str], separator: str) -> Iterator[str]:
-    for some in slices(texts, TEXTS):
-        yield from [separator.join(some)] if _are_short(some, separator) else some
+def _joined_batches(texts: Sequence[str], separator: str) -> Iterator[str]:
+    for batch in slices(texts, TEXTS):
+        yield from [separator.join(batch)] if _are_short(batch, separator) else batch
 
 
 def _are_short(texts: Sequence[str], separator: str) -> bool:
@@ -238,11 +238,11 @@ def fields(text: str, separator: str) -> Iterator[list[str]]:
     """`text.split(separator)` in batches, with a yield point after each."""
     start = 0
     while len(text) - start > SMALL:
-        some = text[start : start + SMALL].split(separator)
-        rest = some.pop()  # a separator may span two slices
-        if some:
-            yield some
-            start += SMALL - len(rest)
+        batch = text[start : start + SMALL].split(separator)
+        tail = batch.pop()  # a separator may span two slices
+        if batch:
+            yield batch
+            start += SMALL - len(tail)
         else:
             end = text.find(separator, start)
             yield [text[start:] if end < 0 else text[start:end]]
@@ -281,10 +281,10 @@ def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
     size = min(SMALL, PIECE // (len(new) + 1) * len(old)) + 2 * len(old)
     start = 0
     while len(text) - start > size:
-        some = text[start : start + size].split(old)
-        left = min(len(some[-1]), len(old) - 1)  # an occurrence may span two slices
-        some[-1] = some[-1][: len(some[-1]) - left]
-        yield new.join(some)
-        start += size - left
+        segments = text[start : start + size].split(old)
+        overlap = min(len(segments[-1]), len(old) - 1)  # an occurrence may span two slices
+        segments[-1] = segments[-1][: len(segments[-1]) - overlap]
+        yield new.join(segments)
+        start += size - overlap
         yield_point()
     yield text[start:].replace(old, new)

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from greenlet import getcurrent
 
-from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees, untrack
+from shardforge.scheduler.freeing import FREE_BATCH_ROWS, freed_rows, freed_trees, untrack
 from shardforge.scheduler.stacks import Stack
 
 SLICE_SECONDS: Final = 0.002
@@ -46,7 +46,7 @@ IDLE_MAX: Final = 64
 """The maximum number of idle stacks that are pooled for reuse."""
 SPARE_STACKS: Final = 2
 """The number of stacks preallocated for nested work, because a stack created on another stack is not pooled."""
-_STOPPED: Final = object()
+_SUSPENDED: Final = object()
 
 
 class DeclinedError(Exception):
@@ -58,8 +58,8 @@ class DeclinedError(Exception):
 
 def counted_clock(seed: int, looks: int) -> Callable[[], float]:
     """Return a deterministic clock that advances only when it is read. A slice lasts `looks` reads on average."""
-    chance = Random(seed)
-    return accumulate(cycle([chance.expovariate(looks / SLICE_SECONDS) for _ in range(1021)])).__next__
+    rng = Random(seed)
+    return accumulate(cycle([rng.expovariate(looks / SLICE_SECONDS) for _ in range(1021)])).__next__
 
 
 class _Preemptible(Coroutine[Any, Any, Any]):
@@ -128,14 +128,14 @@ class _Preemptible(Coroutine[Any, Any, Any]):
         result, raised = outcome
         outcome.clear()
         self._used = 0.0
-        if result is None and (raised is None or raised is _STOPPED):
+        if result is None and (raised is None or raised is _SUSPENDED):
             now = scheduler.now()
             if now > scheduler.ends:
                 result = self._next_slice = scheduler.next_slice()
                 result._asyncio_future_blocking = True  # as if it were awaited
             else:
                 self._used = now - began
-        if raised is _STOPPED:
+        if raised is _SUSPENDED:
             self._stopped = stack
             return result
         scheduler.keep(stack)
@@ -204,34 +204,34 @@ class Scheduler:
         loop = asyncio.get_running_loop()
         if loop is not self._loop:  # a thread may run several loops in turn, and a finished loop drains no queue
             # Compiled code frees an attribute's old value before storing the new one, and finalizers reenter here.
-            earlier = [self._loop, self._queue, self._to_free, self._trees]
+            old_state = [self._loop, self._queue, self._to_free, self._trees]
             self._loop, self._queue, self._to_free, self._trees = loop, deque(), [], []
-            earlier.clear()
+            old_state.clear()
         return loop
 
     def next_slice(self) -> asyncio.Future[None]:
         """Join the queue of long work. The returned future completes when the next slice begins."""
         loop = self._running_loop()
-        begins: asyncio.Future[None] = loop.create_future()
+        slice_start: asyncio.Future[None] = loop.create_future()
         if self._pause is not None:
-            loop.call_later(self._pause(), _begin, begins)
-            return begins
+            loop.call_later(self._pause(), _begin, slice_start)
+            return slice_start
         self._slices += 1
         if self._collects and self._slices % YOUNG_SLICES == 0:
             gc.collect(1)
         self._rests, self._rests_until = LOOP_TURNS - 2, self.now() + SLICE_SECONDS  # waking the work takes two turns
         if not self._queue:
-            loop.call_soon(self._give_slice)
-        self._queue.append(begins)
-        return begins
+            loop.call_soon(self._grant_slice)
+        self._queue.append(slice_start)
+        return slice_start
 
-    def _give_slice(self) -> None:
+    def _grant_slice(self) -> None:
         if self._rests > 0 and self.now() < self._rests_until:
             self._rests -= 1
         elif self._queue:
             _begin(self._queue.popleft())
         if self._queue:
-            asyncio.get_running_loop().call_soon(self._give_slice)
+            asyncio.get_running_loop().call_soon(self._grant_slice)
 
     def run_or_decline[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """Call a function that must not stop. Where it would yield or wait, DeclinedError is raised instead."""
@@ -243,9 +243,9 @@ class Scheduler:
         finally:
             self._declines = before
             if running is not None:
-                self._back_on(running, ends)
+                self._restore_slice(running, ends)
 
-    def _back_on(self, stack: Stack | None, ends: float) -> None:
+    def _restore_slice(self, stack: Stack | None, ends: float) -> None:
         """Resume a slice after a section in which yielding was disabled."""
         self.running, self.ends = stack, ends
         if stack is not None and self.watch is not None:
@@ -274,7 +274,7 @@ class Scheduler:
         """
         if self.now() > self.ends:
             if self.is_on_stack():
-                self._stop(None)
+                self._suspend(None)
             else:
                 self.takes_long()
 
@@ -283,10 +283,10 @@ class Scheduler:
         if self._pause is not None or not self.is_on_stack():
             self.takes_long()
             return function(*args)
-        made: asyncio.Future[T] = asyncio.get_running_loop().run_in_executor(None, function, *args)
-        made._asyncio_future_blocking = True  # as if it were awaited
-        self._stop(made)
-        return made.result()
+        future: asyncio.Future[T] = asyncio.get_running_loop().run_in_executor(None, function, *args)
+        future._asyncio_future_blocking = True  # as if it were awaited
+        self._suspend(future)
+        return future.result()
 
     def takes_long(self) -> None:
         """Raise DeclinedError if the work runs under `run_or_decline`."""
@@ -302,7 +302,7 @@ class Scheduler:
         try:
             return function(*args)
         finally:
-            self._back_on(running, ends)
+            self._restore_slice(running, ends)
 
     def wait_here[T](self, work: Awaitable[T]) -> T:
         """Run an awaitable to completion from synchronous code, suspending the stack whenever it waits."""
@@ -323,7 +323,7 @@ class Scheduler:
 
     def _wait(self, awaited: Any) -> None:
         if self.is_on_stack():
-            self._stop(awaited)
+            self._suspend(awaited)
         elif awaited is not None:  # None is only a voluntary yield
             self.takes_long()
             raise RuntimeError("an expression has to wait in work that is not preemptible")
@@ -332,25 +332,25 @@ class Scheduler:
         """Whether the running code is on the stack of preemptible work, and so can be suspended."""
         return self.running is not None and getcurrent() is self.running
 
-    def _stop(self, awaited: Any) -> None:
+    def _suspend(self, awaited: Any) -> None:
         """Suspend the current stack until `awaited` completes. Requires: `is_on_stack`."""
         assert self.running is not None, "only preemptible work stops"
-        self.running.caller.switch([awaited, _STOPPED])
+        self.running.caller.switch([awaited, _SUSPENDED])
 
     def free_later(self, rows: list[Any], weight: int) -> None:
         """Empty a long list incrementally, between other work. A short list is left unchanged."""
-        if len(rows) * weight > FREED_AT_ONCE and self._frees_later():
+        if len(rows) * weight > FREE_BATCH_ROWS and self._can_defer_free():
             untrack(rows)
-            self._free_later(freed_rows(rows, FREED_AT_ONCE // weight or 1))
+            self._free_later(freed_rows(rows, FREE_BATCH_ROWS // weight or 1))
 
     def free_tree_later(self, tree: Any) -> None:
         """Free nested objects incrementally, between other work."""
-        if self._frees_later():
+        if self._can_defer_free():
             if not self._trees:
                 self._free_later(freed_trees(self._trees))
             self._trees.append(tree)
 
-    def _frees_later(self) -> bool:
+    def _can_defer_free(self) -> bool:
         if self._pause is not None or get_ident() != self._loop_thread:
             return False
         try:
@@ -378,6 +378,6 @@ class Scheduler:
             self._queue_to_free()
 
 
-def _begin(begins: asyncio.Future[None]) -> None:
-    if not begins.done():
-        begins.set_result(None)
+def _begin(slice_start: asyncio.Future[None]) -> None:
+    if not slice_start.done():
+        slice_start.set_result(None)

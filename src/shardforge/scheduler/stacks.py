@@ -18,11 +18,11 @@ class Stack(greenlet):  # type: ignore[misc]  # without types
     @classmethod
     def started(cls) -> Stack:
         """Create a stack that is waiting for its first step."""
-        made = cls()
-        made.caller = getcurrent()
-        made.nested = isinstance(made.caller, Stack)
-        made.switch()
-        return made
+        stack = cls()
+        stack.caller = getcurrent()
+        stack.nested = isinstance(stack.caller, Stack)
+        stack.switch()
+        return stack
 
     def run(self) -> None:
         """Repeatedly receive (function, arguments) and return [result, error]."""

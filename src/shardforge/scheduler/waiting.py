@@ -53,10 +53,10 @@ async def finished(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
 
 async def cancel_all(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
     """Cancel tasks and discard their errors. A commit may swallow a cancellation, so it is repeated every second."""
-    begun = [task for task in tasks if task is not None]
-    cancelling = _Cancelling(begun)
+    started = [task for task in tasks if task is not None]
+    cancelling = _Cancelling(started)
     try:
-        await finished(begun)
+        await finished(started)
     finally:
         cancelling.timer.cancel()
 
@@ -138,12 +138,12 @@ class Tasks:
         """Start a task in this group."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         self._running[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         if self._cancelled:
             task.cancel()
         return task
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         del self._running[task]
         _report(task)
 

@@ -25,11 +25,11 @@ ROWS: Final = 64
 """The number of rows between yield points: rare enough to cost nothing, frequent enough for slow expressions."""
 WIDE_ROW: Final = 64
 """A loop over all values of each row yields after every row that has more values than this."""
-EMBEDDED_LOOKS: Final = 128
+EMBEDDED_YIELD_POINTS: Final = 128
 """The number of yield points per slice in an embedded node, which amounts to a few milliseconds."""
 
 _threads: Final = threading.local()
-_only: Scheduler | None = None
+_global_scheduler: Scheduler | None = None
 
 
 def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
@@ -37,15 +37,15 @@ def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
 
     With `everywhere`, all threads use this scheduler. Pass it only if the process has no other event loop.
     """
-    global _only  # saves a server's yield points the thread-local lookup
-    _only = scheduler if everywhere else None
+    global _global_scheduler  # saves a server's yield points the thread-local lookup
+    _global_scheduler = scheduler if everywhere else None
     _threads.scheduler = scheduler
 
 
 def _current() -> Scheduler:
-    found: Scheduler | None = _only or getattr(_threads, "scheduler", None)
+    found: Scheduler | None = _global_scheduler or getattr(_threads, "scheduler", None)
     if found is None:
-        found = _threads.scheduler = Scheduler(counted_clock(0, EMBEDDED_LOOKS))
+        found = _threads.scheduler = Scheduler(counted_clock(0, EMBEDDED_YIELD_POINTS))
     return found
 
 
@@ -131,12 +131,12 @@ class _Yielding:
         return len(self._rows)
 
     def __iter__(self) -> Iterator[Any]:
-        return chain.from_iterable(_portions(iter(self._rows)))
+        return chain.from_iterable(_batches(iter(self._rows)))
 
 
-def _portions[T](rows: Iterator[T]) -> Iterator[list[T]]:
-    while some := list(islice(rows, ROWS)):
-        yield some
+def _batches[T](rows: Iterator[T]) -> Iterator[list[T]]:
+    while batch := list(islice(rows, ROWS)):
+        yield batch
         yield_point()
 
 

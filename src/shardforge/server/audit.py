@@ -35,11 +35,11 @@ class AccessAudit:
         """Return the pgaudit parameters that a session would start with. The role and the database need not exist."""
         catalog = self._catalog()
         if catalog is None:
-            return self._under({})
+            return self._effective_settings({})
         role, found = catalog.role_named(user), catalog.database_named(database)
         if role is not None:
-            return self._under(session_defaults(found, role))
-        return self._under({} if found is None else found.settings.get(0, {}))
+            return self._effective_settings(session_defaults(found, role))
+        return self._effective_settings({} if found is None else found.settings.get(0, {}))
 
     def log_login(self, session: Process, protocol: str) -> None:
         """Log the start of a session, if it is audited."""
@@ -73,22 +73,22 @@ class AccessAudit:
             self._write("OPERATION", command[:NAME_MAX], origin, user, {"details": details, **outcome})
 
         was_on = self._is_on_anywhere()
-        needs_line = was_on and command not in _NEVER_REFUSED
-        if needs_line:
+        must_log = was_on and command not in _NEVER_REFUSED
+        if must_log:
             await self.log.admit()
         if was_on:
             write(outcome="started")
         try:
-            if needs_line:
+            if must_log:
                 await self.log.confirm()
-            answer = await work()
+            response = await work()
         except BaseException as error:
             if was_on:
                 write(outcome="failed", sqlstate=sqlstate_of(error))
             raise
         if was_on or self._is_on_anywhere():  # a restore may have enabled auditing
             write(outcome="succeeded")
-        return answer
+        return response
 
     async def refused_operation(
         self, command: str, origin: Origin, details: Mapping[str, object], refuse: Callable[[], Awaitable[bytes]]
@@ -113,12 +113,12 @@ class AccessAudit:
         if catalog is not None:
             stored += [role.settings for role in catalog.roles()]
             stored += [settings for database in catalog.databases() for settings in database.settings.values()]
-        return any(policy_of(self._under(settings)) for settings in ({}, *filter(None, stored)))
+        return any(policy_of(self._effective_settings(settings)) for settings in ({}, *filter(None, stored)))
 
     def _catalog(self) -> CatalogSnapshot | None:
-        return next((instance.catalog.of_roles() for instance in self._instances()), None)
+        return next((instance.catalog.role_snapshot() for instance in self._instances()), None)
 
-    def _under(self, own: Mapping[str, str]) -> dict[str, str]:
+    def _effective_settings(self, own: Mapping[str, str]) -> dict[str, str]:
         """Return the pgaudit parameters: the defaults, overridden by ALTER SYSTEM and then by `own`.
 
         `own` holds the settings of a role or database.
@@ -128,8 +128,8 @@ class AccessAudit:
             values |= usable({name: value for name, value in stored.items() if name in DEFAULTS})
         return values
 
-    def _write(self, audit_class: str, command: str, origin: Origin, user: str, more: Mapping[str, object]) -> None:
-        self.log.append(self._clock.wall_us(), _fields(audit_class, command, origin, user, more))
+    def _write(self, audit_class: str, command: str, origin: Origin, user: str, extra: Mapping[str, object]) -> None:
+        self.log.append(self._clock.wall_us(), _fields(audit_class, command, origin, user, extra))
 
 
 def _fields(audit_class: str, command: str, origin: Origin, user: str, more: Mapping[str, object]) -> dict[str, object]:

@@ -33,7 +33,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import ITERATIONS, SALT_BYTES, Verifier, derive, usable_verifier
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.session.cluster.system_settings import lacks_rules, read_settings
+from shardforge.sql.session.cluster.system_settings import may_miss_rules, read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
 
@@ -59,16 +59,16 @@ class Attempt(NamedTuple):
 
 def origin_of(transport: asyncio.BaseTransport, *, tls: bool) -> Origin | None:
     """Return the origin of a connection, or None if it is already closed."""
-    peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+    peer, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
     if not isinstance(peer, tuple):
         return None
     certificate = transport.get_extra_info("peercert") if tls else None
-    certified = None
+    common_name = None
     if certificate:
         names = [value for part in certificate.get("subject", ()) for name, value in part if name == "commonName"]
-        certified = names[-1] if names else ""
+        common_name = names[-1] if names else ""
     cipher = transport.get_extra_info("cipher") if tls else None
-    return Origin(peer[0], peer[1], tls, (own[0], own[1]) if own else None, certified, cipher=cipher)
+    return Origin(peer[0], peer[1], tls, (local[0], local[1]) if local else None, common_name, cipher=cipher)
 
 
 def failed(user: str) -> NetworkError:
@@ -94,8 +94,8 @@ def _method(rule: Rule | None, attempt: Attempt) -> str:
     if rule is None or rule.method == REJECT:
         encryption = "SSL encryption" if origin.tls else "no encryption"
         who = f'host "{origin.host}", user "{user}", database "{database}", {encryption}'
-        words = "no pg_hba.conf entry for" if rule is None else "pg_hba.conf rejects connection for"
-        raise NetworkError(f"{words} {who}", "28000", hint="The setting security.rules has the entries.")
+        reason = "no pg_hba.conf entry for" if rule is None else "pg_hba.conf rejects connection for"
+        raise NetworkError(f"{reason} {who}", "28000", hint="The setting security.rules has the entries.")
     if (rule.method == CERTIFICATE or rule.options) and origin.certified is None:
         raise NetworkError("connection requires a valid client certificate", "28000")
     if (rule.method == CERTIFICATE or "clientcert=verify-full" in rule.options) and origin.certified != user:
@@ -125,9 +125,9 @@ class Logins:
         self._clock = clock
         self._failures = FailedLogins()
         self._key = secrets.token_bytes(32)
-        self._right: dict[Verifier, bytes] = {}
+        self._password_digests: dict[Verifier, bytes] = {}
         """Maps a role's SCRAM verifier to a keyed digest of the password that matched it."""
-        self._proven: dict[tuple[str, int, str], bool] = {}
+        self._proven_connections: dict[tuple[str, int, str], bool] = {}
         """The host, port and role of each connection whose last password was correct."""
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
@@ -138,14 +138,14 @@ class Logins:
         """
         if instance.is_stale:  # this node may have missed an ALTER SYSTEM, which can change the rules
             await read_settings(instance)
-        if lacks_rules(instance):
+        if may_miss_rules(instance):
             raise ConsensusError(
                 "this node cannot read its login and audit rules, because the settings of ALTER SYSTEM are corrupt",
                 hint="Connect to another node, or start this one with cluster.alter_system = false.",
             )
-        return self._asks(_rule_of(instance.config.security, instance.catalog, attempt), attempt)
+        return self._requires_password(_rule_of(instance.config.security, instance.catalog, attempt), attempt)
 
-    def _asks(self, rule: Rule | None, attempt: Attempt) -> bool:
+    def _requires_password(self, rule: Rule | None, attempt: Attempt) -> bool:
         method = _method(rule, attempt)
         return method == PASSWORD or (method == TRUST and self.is_private)
 
@@ -159,7 +159,7 @@ class Logins:
             security.rules_for(protected=protected), Login(origin.host, origin.tls, SUPERUSER, {SUPERUSER}, "")
         )
         try:
-            return not self._asks(rule, Attempt(origin, SUPERUSER, ""))
+            return not self._requires_password(rule, Attempt(origin, SUPERUSER, ""))
         except NetworkError:
             return False
 
@@ -176,8 +176,8 @@ class Logins:
         if own not in self._secret_verifiers:
             salt, iterations = (own.salt, own.iterations) if own else (secrets.token_bytes(SALT_BYTES), ITERATIONS)
             async with self._derivations:
-                made = await instance.blocking.run(partial(derive, self._secret, salt, iterations))
-            self._secret_verifiers.setdefault(own, made)  # a concurrent login may have been first
+                derived = await instance.blocking.run(partial(derive, self._secret, salt, iterations))
+            self._secret_verifiers.setdefault(own, derived)  # a concurrent login may have been first
         return (*found, self._secret_verifiers[own])
 
     async def check_secret(self, attempt: Attempt, password: str, ticket: Ticket) -> None:
@@ -243,31 +243,31 @@ class Logins:
         previous password was correct too.
         """
         connection = attempt.origin.host, attempt.origin.port, attempt.user
-        was_proven = self._proven.pop(connection, False)
-        right = password is not None and await self._is_right(verifier, password, blocking, ticket)
-        if not (right and was_proven):
-            await self.judged(attempt, partial(_require, right, attempt.user), ticket)
-        self._proven[connection] = True
-        if len(self._proven) > REMEMBERED_MAX:
-            del self._proven[next(iter(self._proven))]
+        was_proven = self._proven_connections.pop(connection, False)
+        is_correct = password is not None and await self._is_right(verifier, password, blocking, ticket)
+        if not (is_correct and was_proven):
+            await self.judged(attempt, partial(_require, is_correct, attempt.user), ticket)
+        self._proven_connections[connection] = True
+        if len(self._proven_connections) > REMEMBERED_MAX:
+            del self._proven_connections[next(iter(self._proven_connections))]
 
     async def _is_right(self, verifier: Verifier | None, password: str, blocking: Blocking, ticket: Ticket) -> bool:
         digest = hashlib.blake2b(password.encode(), key=self._key).digest()
-        if self._was_right(verifier, digest):
+        if self._matches_cached(verifier, digest):
             return True
         async with ticket.hashing(), self._derivations:
-            if self._was_right(verifier, digest):  # a concurrent call has verified it
+            if self._matches_cached(verifier, digest):  # a concurrent call has verified it
                 return True
             matches = await blocking.run(partial(_matches, verifier, password))
         if not matches or verifier is None:
             return False
-        if len(self._right) >= REMEMBERED_MAX:
-            self._right.clear()
-        self._right[verifier] = digest
+        if len(self._password_digests) >= REMEMBERED_MAX:
+            self._password_digests.clear()
+        self._password_digests[verifier] = digest
         return True
 
-    def _was_right(self, verifier: Verifier | None, digest: bytes) -> bool:
-        return verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest)
+    def _matches_cached(self, verifier: Verifier | None, digest: bytes) -> bool:
+        return verifier is not None and hmac.compare_digest(self._password_digests.get(verifier, b""), digest)
 
     def refused(self, error: DatabaseError, attempt: Attempt | None) -> None:
         """Count and log a failed login."""
@@ -294,8 +294,8 @@ def log_logout(attempt: Attempt, seconds: float) -> None:
     log.info("disconnection: %r from %r after %.3f s", user, database, seconds, extra={"fields": fields})
 
 
-def _require(right: bool, user: str) -> None:
-    if not right:
+def _require(is_correct: bool, user: str) -> None:
+    if not is_correct:
         raise failed(user)
 
 
@@ -304,5 +304,5 @@ def _matches(verifier: Verifier | None, password: str) -> bool:
     if verifier is None:
         derive(password, secrets.token_bytes(SALT_BYTES), ITERATIONS)
         return False
-    made = derive(password, verifier.salt, verifier.iterations)
-    return hmac.compare_digest(made.stored_key, verifier.stored_key)
+    derived = derive(password, verifier.salt, verifier.iterations)
+    return hmac.compare_digest(derived.stored_key, verifier.stored_key)

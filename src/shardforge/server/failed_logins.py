@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 PAUSE_SECONDS_MIN: Final = 0.05
 PAUSE_SECONDS_MAX: Final = 2.0
-FREE_FOR_AN_ADDRESS: Final = 10
+FREE_FAILURES_PER_ADDRESS: Final = 10
 """The number of failures, across all roles, before a whole address is throttled."""
 FORGIVEN_SECONDS: Final = 600.0
 REMEMBERED_MAX: Final = 10_000
@@ -38,30 +38,30 @@ class FailedLogins:
 
     def pause(self, host: str, user: str, now: float) -> float:
         """Return the number of seconds until the next attempt may be judged."""
-        own = self._records.get((host, user[:_NAME_MAX]), _CLEAN)
-        shared = _CLEAN if own.has_logged_in else self._records.get((host, None), _CLEAN)
-        return max(_free_at(own, 0), _free_at(shared, FREE_FOR_AN_ADDRESS), now) - now
+        role_record = self._records.get((host, user[:_NAME_MAX]), _CLEAN)
+        shared = _CLEAN if role_record.has_logged_in else self._records.get((host, None), _CLEAN)
+        return max(_throttled_until(role_record, 0), _throttled_until(shared, FREE_FAILURES_PER_ADDRESS), now) - now
 
     def fail(self, host: str, user: str, now: float) -> None:
         """Record a failed attempt."""
         for key in ((host, user[:_NAME_MAX]), (host, None)):
             before = self._records.get(key, _CLEAN)
             recent = 0 if now - before.failed_at > FORGIVEN_SECONDS else before.failures
-            self._keep(key, before._replace(failures=recent + 1, failed_at=now))
+            self._store(key, before._replace(failures=recent + 1, failed_at=now))
 
     def succeed(self, host: str, user: str) -> None:
         """Record a successful attempt."""
         key = host, user[:_NAME_MAX]
-        self._keep(key, self._records.get(key, _CLEAN)._replace(has_logged_in=True))
+        self._store(key, self._records.get(key, _CLEAN)._replace(has_logged_in=True))
 
-    def _keep(self, key: tuple[str, str | None], record: _Record) -> None:
+    def _store(self, key: tuple[str, str | None], record: _Record) -> None:
         self._records.pop(key, None)
         self._records[key] = record
         if len(self._records) > REMEMBERED_MAX:
             del self._records[next(iter(self._records))]
 
 
-def _free_at(record: _Record, free: int) -> float:
+def _throttled_until(record: _Record, free: int) -> float:
     if record.failures <= free:
         return float("-inf")
     return record.failed_at + min(PAUSE_SECONDS_MIN * 2.0 ** min(record.failures - free - 1, 16), PAUSE_SECONDS_MAX)

@@ -33,12 +33,12 @@ def level_for(given: Mapping[str, str], role: Mapping[str, str], cluster: str) -
     `given` holds the session's start-up settings, `role` holds the defaults of its role, and `cluster` is the value of
     replication.consistency_level.
     """
-    own = {name.lower(): value for name, value in given.items()}
+    startup = {name.lower(): value for name, value in given.items()}
     try:
-        asked, writes = _kept(own, LEVEL), _kept(own, READ_ONLY)
-        if asked is not None:
-            return "strong" if writes == "off" else asked
-        reads_only = (writes or _kept(role, READ_ONLY)) == "on"
+        requested_level, session_read_only = _kept(startup, LEVEL), _kept(startup, READ_ONLY)
+        if requested_level is not None:
+            return "strong" if session_read_only == "off" else requested_level
+        reads_only = (session_read_only or _kept(role, READ_ONLY)) == "on"
         return (_kept(role, LEVEL) or cluster) if reads_only else "strong"
     except QueryError:
         return "strong"  # a setting is invalid, which the login itself will report

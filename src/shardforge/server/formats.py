@@ -142,9 +142,9 @@ def decoded(values: list[bytes | None], decoders: list[Decoder]) -> list[Any]:
     """Decode parameter values, one per decoder. Raises 22P03, or a decoder's own error."""
     found: list[Any] = []
     try:
-        for place, raw in enumerate(values):
-            found.append(None if raw is None else decoders[place].value(raw))
-            if (raw is not None and len(raw) > LARGE_BYTES) or place & 255 == 255:
+        for index, raw in enumerate(values):
+            found.append(None if raw is None else decoders[index].value(raw))
+            if (raw is not None and len(raw) > LARGE_BYTES) or index & 255 == 255:
                 yield_point()
     except (ValueError, IndexError, ArithmeticError) as error:
         raise QueryError(f"incorrect binary data format in bind parameter {len(found) + 1}", "22P03") from error

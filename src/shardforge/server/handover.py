@@ -31,7 +31,7 @@ REPORT_SECONDS = 0.1
 READ_BYTES = 512 * REPORT.size
 PATIENCE_SECONDS = 1.0
 """A process that leaves a client waiting for this time gets no more clients until it has taken one."""
-AT_ONCE_MAX = 64
+BATCH_MAX = 64
 """The maximum number of clients taken in one iteration of the event loop."""
 LINK_BYTES = 1024 * 1024
 """The send buffer size of a link, if the system allows it. Linux charges 768 bytes for each client in transit."""
@@ -96,19 +96,19 @@ class Links:
 
     def _read(self, link: socket.socket) -> None:
         try:
-            said = link.recv(READ_BYTES)
+            data = link.recv(READ_BYTES)
         except BlockingIOError, InterruptedError:
             return
         except OSError:
-            said = b""
-        if said:  # only whole reports arrive, and the last one wins
-            taken, present = REPORT.unpack(said[-REPORT.size :])
+            data = b""
+        if data:  # only whole reports arrive, and the last one wins
+            taken, present = REPORT.unpack(data[-REPORT.size :])
             self._shares[link].hear(taken, present, asyncio.get_running_loop().time())
             asyncio.get_running_loop().call_soon(self.on_report)
         else:
-            self._end(link)
+            self._remove_link(link)
 
-    def _end(self, link: socket.socket) -> None:
+    def _remove_link(self, link: socket.socket) -> None:
         """Remove the link of a process that has exited."""
         asyncio.get_running_loop().remove_reader(link)
         del self._shares[link]
@@ -123,8 +123,8 @@ class Links:
         for link in [link for link, share in self._shares.items() if share.hangs(now)]:
             self._read(link)  # its report may just be unread, if this process is busy with a burst of clients
         own = max(self._clients(), NO_ROOM - 1 if self._is_spared() else 0)
-        willing = [link for link, share in self._shares.items() if share.clients <= own and not share.hangs(now)]
-        for link in sorted(willing, key=lambda one: self._shares[one].clients):
+        candidates = [link for link, share in self._shares.items() if share.clients <= own and not share.hangs(now)]
+        for link in sorted(candidates, key=lambda one: self._shares[one].clients):
             try:
                 socket.send_fds(link, [b"c"], [client.fileno()])
             except OSError as error:  # the other process has stopped reading, or has just exited
@@ -137,7 +137,7 @@ class Links:
     def close(self) -> None:
         """Close all links."""
         for link in list(self._shares):
-            self._end(link)
+            self._remove_link(link)
 
 
 class Intake:
@@ -149,21 +149,21 @@ class Intake:
         self._take = take
         self._clients = clients
         self._taken = 0
-        self._told = (-1, -1)
+        self._last_report = (-1, -1)
         self._timer: asyncio.TimerHandle | None = None
         link.setblocking(False)
         asyncio.get_running_loop().add_reader(link, self._read)
         self._report()
 
     def _read(self) -> None:
-        for _ in range(AT_ONCE_MAX):
+        for _ in range(BATCH_MAX):
             try:
-                said, descriptors, _, _ = socket.recv_fds(self._link, 1, 1)
+                data, descriptors, _, _ = socket.recv_fds(self._link, 1, 1)
             except BlockingIOError, InterruptedError:
                 return
             except OSError:
-                said, descriptors = b"", []
-            if not said:
+                data, descriptors = b"", []
+            if not data:
                 self.close()
                 return
             self._taken += 1
@@ -176,11 +176,11 @@ class Intake:
                 self._take(client)
 
     def _report(self) -> None:
-        now = self._taken, self._clients()
-        if now != self._told:
+        counts = self._taken, self._clients()
+        if counts != self._last_report:
             try:
-                self._link.send(REPORT.pack(*now))
-                self._told = now
+                self._link.send(REPORT.pack(*counts))
+                self._last_report = counts
             except OSError as error:  # the next report retries
                 log.debug("could not report to the first process: %s", error)
         self._timer = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._report)

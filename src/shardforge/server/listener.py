@@ -96,8 +96,8 @@ class Callers:
         if first == b"P":
             return None if self.grpc is None else Choice(Kind.GRPC, partial(self.grpc, False), PLAIN_BYTES + GRPC_BYTES)
         if first == b"\x16" and self.tls is not None:
-            kind, more = (Kind.POSTGRES, 0) if is_clients(said) else (Kind.GRPC, GRPC_BYTES)
-            return Choice(kind, partial(_ByAlpn, self), size + more, self.tls)
+            kind, extra_bytes = (Kind.POSTGRES, 0) if is_postgres_client(said) else (Kind.GRPC, GRPC_BYTES)
+            return Choice(kind, partial(_ByAlpn, self), size + extra_bytes, self.tls)
         return Choice(Kind.POSTGRES, partial(self.postgres, False), size)
 
     def for_alpn(self, name: str | None, ticket: Ticket) -> asyncio.Protocol | None:
@@ -170,7 +170,7 @@ class _Socket(unpatched.Socket):
             self.shutdown(socket.SHUT_RDWR)
 
 
-def clients_end(files_max: int = 0) -> int:
+def client_fd_limit(files_max: int = 0) -> int:
     """Return the lowest descriptor number that clients may not use.
 
     A new descriptor is always the lowest free one, so its number shows how many are already in use.
@@ -187,7 +187,7 @@ class Listener:
     """
 
     def __init__(self, callers: Protocols, lobby: Lobby, silence_seconds: float, files_max: int = 0) -> None:
-        self._clients_end = clients_end(files_max)
+        self._client_fd_limit = client_fd_limit(files_max)
         self._callers = callers
         self._lobby = lobby
         self._silence_seconds = silence_seconds
@@ -270,7 +270,7 @@ class Listener:
                 log.error("connections cannot be accepted: %s", error.strerror)
                 loop = asyncio.get_running_loop()
                 loop.remove_reader(listening)
-                loop.call_later(EXHAUSTED_SECONDS, self._accept_again, listening)
+                loop.call_later(EXHAUSTED_SECONDS, self._resume_accepting, listening)
                 return
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if self._is_crowded(sock):
@@ -281,25 +281,25 @@ class Listener:
 
     def _is_crowded(self, sock: socket.socket) -> bool:
         """Whether unauthenticated connections must be evicted to make room for this one."""
-        return self._lobby.is_full or (sock.fileno() >= self._clients_end and len(self._lobby) >= CROWD_MIN)
+        return self._lobby.is_full or (sock.fileno() >= self._client_fd_limit and len(self._lobby) >= CROWD_MIN)
 
     def _accept_later(self, listening: socket.socket, sock: socket.socket) -> None:
         """Make room and retry later. Meanwhile, later connections keep their order in the kernel's backlog."""
 
         def retry() -> None:
-            lowest = _lowered(sock)
+            lowest = _move_to_lowest_fd(sock)
             if listening not in self._sockets:
                 lowest.close()
             elif self._is_crowded(lowest):
                 self._accept_later(listening, lowest)
             else:
                 self._wait(lowest)
-                self._accept_again(listening)
+                self._resume_accepting(listening)
 
         self._lobby.shed()
         asyncio.get_running_loop().call_later(TICK_SECONDS, retry)
 
-    def _accept_again(self, listening: socket.socket) -> None:
+    def _resume_accepting(self, listening: socket.socket) -> None:
         if listening in self._sockets:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
@@ -309,7 +309,7 @@ class Listener:
         loop.add_reader(sock, self._look, sock)
         self._look(sock)  # a handed-over client has already sent data, and must be counted before the next report
 
-    def _heard(self, sock: _Socket) -> None:
+    def _stop_watching(self, sock: _Socket) -> None:
         asyncio.get_running_loop().remove_reader(sock)
         self._silent.pop(sock).cancel()
 
@@ -319,7 +319,7 @@ class Listener:
             sock.shut_down()
             return
         if sock in self._silent:
-            self._heard(sock)
+            self._stop_watching(sock)
         if sock in self._held:
             self._held.pop(sock)[1].cancel()
         self._queued.discard(sock)
@@ -333,16 +333,16 @@ class Listener:
             return
         except OSError:
             said = b""
-        self._heard(sock)
-        if said and self.holds_clients and is_clients(said) and sock.fileno() < self._clients_end:
+        self._stop_watching(sock)
+        if said and self.holds_clients and is_postgres_client(said) and sock.fileno() < self._client_fd_limit:
             self._held[sock] = said, asyncio.get_running_loop().call_later(HELD_SECONDS, self._release, sock)
         else:
             self._place(sock, said)
 
     def _release(self, sock: _Socket) -> None:
-        said, timer = self._held.pop(sock)
+        first_bytes, timer = self._held.pop(sock)
         timer.cancel()
-        self._place(sock, said)
+        self._place(sock, first_bytes)
 
     def _place(self, sock: _Socket, said: bytes) -> None:
         """Dispatch a connection according to its first bytes."""
@@ -350,10 +350,10 @@ class Listener:
         if not first or not (self.takes_clients or first == b"S"):
             sock.close()
             return
-        if self.hand_on is not None and is_clients(said) and self.hand_on(sock):
+        if self.hand_on is not None and is_postgres_client(said) and self.hand_on(sock):
             sock.close()
             return
-        if sock.fileno() >= self._clients_end and first != b"S":
+        if sock.fileno() >= self._client_fd_limit and first != b"S":
             self._refuse(sock, first)
             return
         choice = self._callers.choose(said)
@@ -361,7 +361,7 @@ class Listener:
             sock.close()
             return
         protocol: Callable[[], asyncio.Protocol] = partial(choice.protocol, sock.ticket)
-        if is_clients(said):
+        if is_postgres_client(said):
             self.arriving.add(sock)
             protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
         self._queued.add(sock)
@@ -411,7 +411,7 @@ def _host_of(sock: socket.socket) -> str:
         return ""
 
 
-def _lowered(sock: socket.socket) -> socket.socket:
+def _move_to_lowest_fd(sock: socket.socket) -> socket.socket:
     """Move a connection to the lowest free descriptor, so that it does not occupy one that is reserved for
     the shards.
     """
@@ -423,22 +423,22 @@ def _lowered(sock: socket.socket) -> socket.socket:
     return lowest
 
 
-def is_clients(said: bytes) -> bool:
+def is_postgres_client(first_bytes: bytes) -> bool:
     """Whether these first bytes are from a PostgreSQL client. With direct TLS, gRPC is recognized by its ALPN."""
-    return said[:1] == b"\0" or (said[:1] == b"\x16" and b"\x02h2" not in said)
+    return first_bytes[:1] == b"\0" or (first_bytes[:1] == b"\x16" and b"\x02h2" not in first_bytes)
 
 
 def open_sockets(infos: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
     """Open a listening socket for each result of getaddrinfo. Raises OSError."""
-    made: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     try:
         for family, kind, protocol, _, address in dict.fromkeys(infos):
-            made.append(_listening(family, kind, protocol, address))
+            sockets.append(_open_listening_socket(family, kind, protocol, address))
     except OSError:
-        for sock in made:
+        for sock in sockets:
             sock.close()
         raise
-    return made
+    return sockets
 
 
 def listening_at(host: str, port: int) -> list[socket.socket]:
@@ -458,7 +458,7 @@ def cannot_listen(host: str, port: int, error: OSError) -> NetworkError:
     )
 
 
-def _listening(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
+def _open_listening_socket(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
     sock = unpatched.Socket(family, kind, protocol)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -27,7 +27,7 @@ from itertools import chain, islice, takewhile
 from math import inf
 from typing import Final
 
-LIMIT_PART: Final = 10
+LIMIT_DIVISOR: Final = 10
 """The budget is a tenth of the process's memory limit, up to `BYTES_MAX`."""
 BYTES_MAX: Final = 256 << 20
 CONNECTIONS_MAX: Final = 4096
@@ -165,10 +165,10 @@ class Lobby:
     """The connections of one process that have not logged in."""
 
     def __init__(self, memory_limit: int) -> None:
-        limit = min(memory_limit // LIMIT_PART, BYTES_MAX)
+        limit = min(memory_limit // LIMIT_DIVISOR, BYTES_MAX)
         self._reserve = limit // 16
-        self._growth_end = limit - len(Kind) * self._reserve
-        self._admission_end = limit * 5 // 8
+        self._growth_limit = limit - len(Kind) * self._reserve
+        self._admission_limit = limit * 5 // 8
         """The limit for admissions. The rest of the budget lets already admitted connections grow."""
         self.used = 0
         self.evicted_total = 0
@@ -177,10 +177,10 @@ class Lobby:
         """The tickets of connections that have sent nothing. Like the next two dicts, it is in `since` order."""
         self._queued: dict[Ticket, _Line] = {}
         self._served: dict[Ticket, None] = {}
-        self._lines: dict[_Line, dict[Ticket, Callable[[], None]]] = {}
+        self._queues: dict[_Line, dict[Ticket, Callable[[], None]]] = {}
         """The queued tickets, each with its start callback. The queue that is served next comes first."""
         self._tick: asyncio.TimerHandle | None = None
-        self._ticked = deque([-inf], PATIENCE_TICKS)
+        self._tick_times = deque([-inf], PATIENCE_TICKS)
         """The times of the most recent ticks."""
 
     def __len__(self) -> int:
@@ -207,8 +207,8 @@ class Lobby:
         """Call `start` once `size` bytes are reserved for a connection that has sent its first bytes."""
         del self._silent[ticket]
         ticket.kind, ticket.base, ticket.since = kind, size, _now()
-        self._queued[ticket] = line = kind, host
-        self._lines.setdefault(line, {})[ticket] = start
+        self._queued[ticket] = queue_key = kind, host
+        self._queues.setdefault(queue_key, {})[ticket] = start
         if self._tick is None or self._used_by[kind] + size <= self._reserve:
             self._admit()
 
@@ -220,8 +220,8 @@ class Lobby:
 
     def resize(self, ticket: Ticket, size: int) -> bool:
         """Change the charge of a served ticket, if there is room."""
-        more = size - ticket.size
-        if more > 0 and not self._fits(ticket.kind, more, self._growth_end):
+        growth = size - ticket.size
+        if growth > 0 and not self._fits(ticket.kind, growth, self._growth_limit):
             return False
         self._charge(ticket, size)
         return True
@@ -246,8 +246,8 @@ class Lobby:
         ):
             self._evict(ticket)
 
-    def _fits(self, kind: Kind, size: int, end: int) -> bool:
-        return self.used + size <= end or self._used_by[kind] + size <= self._reserve
+    def _fits(self, kind: Kind, size: int, limit: int) -> bool:
+        return self.used + size <= limit or self._used_by[kind] + size <= self._reserve
 
     def _charge(self, ticket: Ticket, size: int) -> None:
         self.used += size - ticket.size
@@ -255,17 +255,17 @@ class Lobby:
         ticket.size = size
 
     def _dequeue(self, ticket: Ticket) -> Callable[[], None]:
-        line = self._queued.pop(ticket)
-        start = self._lines[line].pop(ticket)
-        if not self._lines[line]:
-            del self._lines[line]
+        queue_key = self._queued.pop(ticket)
+        start = self._queues[queue_key].pop(ticket)
+        if not self._queues[queue_key]:
+            del self._queues[queue_key]
         return start
 
     def _admit(self) -> None:
         while (ticket := self._next()) is not None:
             _, host = self._queued[ticket]
-            for line in self._lines_of(host):
-                self._lines[line] = self._lines.pop(line)
+            for queue_key in self._queues_of(host):
+                self._queues[queue_key] = self._queues.pop(queue_key)
             start = self._dequeue(ticket)
             ticket.since = _now()
             self._served[ticket] = None
@@ -279,26 +279,26 @@ class Lobby:
 
         Otherwise return a later ticket that fits into its own protocol's reserve, or None.
         """
-        if not self._lines:
+        if not self._queues:
             return None
-        _, host = next(iter(self._lines))
+        _, host = next(iter(self._queues))
         # Among this address's queues, pick the one whose next ticket is oldest. Comparing each queue's oldest ticket
-        # would always favour other nodes, whose queues are served newest first (see `_first_of`).
-        ticket = min(map(self._first_of, self._lines_of(host)), key=lambda one: one.since)
-        if self._fits(ticket.kind, ticket.base, self._admission_end):
+        # would always favour other nodes, whose queues are served newest first (see `_head_of`).
+        ticket = min(map(self._head_of, self._queues_of(host)), key=lambda one: one.since)
+        if self._fits(ticket.kind, ticket.base, self._admission_limit):
             return ticket
-        return next((one for one in map(self._first_of, self._lines) if self._fits(one.kind, one.base, 0)), None)
+        return next((one for one in map(self._head_of, self._queues) if self._fits(one.kind, one.base, 0)), None)
 
-    def _lines_of(self, host: str) -> list[_Line]:
-        return [(kind, host) for kind in Kind if (kind, host) in self._lines]
+    def _queues_of(self, host: str) -> list[_Line]:
+        return [(kind, host) for kind in Kind if (kind, host) in self._queues]
 
-    def _first_of(self, line: _Line) -> Ticket:
+    def _head_of(self, queue_key: _Line) -> Ticket:
         """Return a queue's oldest ticket, or the newest for peers.
 
         Another node gives up and redials after two seconds, so its older connections are dead.
         """
-        tickets = self._lines[line]
-        return next(reversed(tickets) if line[0] is Kind.PEER else iter(tickets))
+        tickets = self._queues[queue_key]
+        return next(reversed(tickets) if queue_key[0] is Kind.PEER else iter(tickets))
 
     def _make_room(self) -> None:
         self._tick = None
@@ -306,11 +306,11 @@ class Lobby:
         if not self._queued:
             return
         now = _now()
-        self._ticked.append(now)
+        self._tick_times.append(now)
         waited = now - next(iter(self._queued)).since
         patience = max(PATIENCE_SECONDS_MAX * (1 - waited / QUEUE_SECONDS), PATIENCE_SECONDS_MIN)
-        crowded = {kind for kind, _ in self._lines}  # a flood on one protocol does not shorten another's timeout
-        stalled = _stalled(self._served, min(now - patience, self._ticked[0]))
+        crowded = {kind for kind, _ in self._queues}  # a flood on one protocol does not shorten another's timeout
+        stalled = _stalled(self._served, min(now - patience, self._tick_times[0]))
         victims = (one for one in stalled if one.kind in crowded or one.since <= now - PATIENCE_SECONDS_MAX)
         for ticket in list(islice(victims, min(len(self._queued), EVICTIONS_MAX))):
             self._evict(ticket)

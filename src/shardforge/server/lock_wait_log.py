@@ -56,13 +56,13 @@ class LockWaitLog:
         loop = asyncio.get_running_loop()
         for session, instance in list(self._watched.items()):
             is_active = session.state == "active" and instance.sessions.get(session.process_id) is session
-            self._follow(instance, session, _place_of_wait(instance, session) if is_active else None, loop.time())
+            self._track_wait(instance, session, _wait_identity(instance, session) if is_active else None, loop.time())
             if not is_active:
                 del self._watched[session]
         if self._watched:
             loop.call_later(LOOK_SECONDS, self._look)
 
-    def _follow(self, instance: Instance, session: Process, place: tuple[int, int, int] | None, now: float) -> None:
+    def _track_wait(self, instance: Instance, session: Process, place: tuple[int, int, int] | None, now: float) -> None:
         wait = self._waits.get(session)
         if wait is not None and wait.place != place:
             del self._waits[session]
@@ -93,7 +93,7 @@ class LockWaitLog:
             del self._waits[session]
 
 
-def _place_of_wait(instance: Instance, session: Process) -> tuple[int, int, int] | None:
+def _wait_identity(instance: Instance, session: Process) -> tuple[int, int, int] | None:
     if not waiting_transaction(instance, session.process_id):
         return None
     transaction = session.open_transaction

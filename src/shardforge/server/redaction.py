@@ -35,16 +35,16 @@ def redacted(text: str, length: int = SHOWN_MAX) -> str:
 
 @lru_cache(maxsize=1024)
 def _redacted(text: str, length: int) -> str:
-    found, done = "", 0
+    result, copied_to = "", 0
     for kind, start, end, _ in constants_and_comments(text):
-        found += text[done:start]
-        done = end
+        result += text[copied_to:start]
+        copied_to = end
         if kind != "comment":
-            found += "?"
+            result += "?"
         elif start > 0 and not text[start - 1].isspace() and text[end : end + 1].strip():
-            found += " "  # the comment separated two words
-        if len(found) >= length:
+            result += " "  # the comment separated two words
+        if len(result) >= length:
             break
-    found = (found + text[done:])[:length]
-    secret = _password.match(found)
-    return found if secret is None else secret[0] + " ..."
+    result = (result + text[copied_to:])[:length]
+    secret = _password.match(result)
+    return result if secret is None else secret[0] + " ..."

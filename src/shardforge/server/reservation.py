@@ -35,7 +35,7 @@ SHORT_BYTES: Final = 64 << 10
 TRIM_POLLS: Final = 10
 PROGRESS_SECONDS: Final = 1.0
 PROGRESS_BYTES: Final = 32 << 10
-PROGRESS_PART: Final = 200
+PROGRESS_DIVISOR: Final = 200
 """An interval is slow if a message advances by less than `PROGRESS_BYTES`, or than its length divided by this
 number.
 """
@@ -84,11 +84,11 @@ class Reservation:
             return needed <= budget.free
         # The budget's free space is pessimistic, because it assumes that the caches are full. So while other messages
         # hold little memory, this message may use the memory that is measured as free.
-        alone = length * (LONE_COPIES if copies == COPIES else copies)
-        if alone > budget.limit - budget.users["program"]():
+        lone_bytes = length * (LONE_COPIES if copies == COPIES else copies)
+        if lone_bytes > budget.limit - budget.users["program"]():
             raise self._refusal(length)
         if budget.messages <= margin:
-            return alone + spare <= measured
+            return lone_bytes + spare <= measured
         return needed <= min(budget.free, measured - budget.messages)
 
     async def expect(self, length: int, copies: int = COPIES) -> None:
@@ -107,7 +107,7 @@ class Reservation:
 
         `received` returns the bytes received so far, or None while the node is assembling a complete message.
         """
-        loop, step = asyncio.get_running_loop(), max(PROGRESS_BYTES, length // PROGRESS_PART)
+        loop, step = asyncio.get_running_loop(), max(PROGRESS_BYTES, length // PROGRESS_DIVISOR)
 
         def check(before: int, slow: int) -> None:
             now = received()
@@ -139,9 +139,9 @@ class Reservation:
         margin = self._budget.limit // MARGIN_PART
         if size > margin:  # cap the charge, so that a huge message leaves room for moderate ones
             size = min(size, max(self._budget.room_for_messages - margin, margin + 1))
-        more, self.size = size - self.size, size
-        self._budget.messages += more
-        if more < 0:
+        growth, self.size = size - self.size, size
+        self._budget.messages += growth
+        if growth < 0:
             self._budget.given_back.send()
 
     def _refusal(self, length: int) -> QueryError:

@@ -43,11 +43,11 @@ class ScramExchange:
 
     def __init__(self, user: str, verifiers: Sequence[Verifier], unknown: Verifier, binding: bytes = b"") -> None:
         self._user = user
-        self._known = bool(verifiers)
+        self._has_verifier = bool(verifiers)
         self._verifiers = verifiers or (unknown,)
         self._binding = binding
-        self._binds = False
-        self._bound = b""
+        self._uses_binding = False
+        self._expected_binding = b""
         """The bytes that the client's final message must repeat: its first header, and any channel binding data."""
         self._nonce = ""
         self._messages = ""
@@ -61,7 +61,7 @@ class ScramExchange:
         """Accept the client's choice of mechanism. Raises NetworkError 08P01."""
         if mechanism not in self.mechanisms:
             raise NetworkError("client selected an invalid SASL authentication mechanism", "08P01")
-        self._binds = mechanism == MECHANISM_PLUS
+        self._uses_binding = mechanism == MECHANISM_PLUS
 
     def first(self, data: bytes, nonce: str = "") -> bytes:
         """Return the response to the client's first message. `nonce` overrides the random one. Raises NetworkError."""
@@ -70,19 +70,19 @@ class ScramExchange:
             raise _malformed()
         self._check_binding(match[1])
         header = match[0][: match.start(2)].encode()
-        self._bound = header + self._binding if self._binds else header
+        self._expected_binding = header + self._binding if self._uses_binding else header
         self._nonce = match[3] + (nonce or secrets.token_urlsafe(18))
-        shown = self._verifiers[0]
-        answer = f"r={self._nonce},s={b64encode(shown.salt).decode()},i={shown.iterations}"
-        self._messages = f"{match[2]},{answer}"
-        return answer.encode()
+        verifier = self._verifiers[0]
+        response = f"r={self._nonce},s={b64encode(verifier.salt).decode()},i={verifier.iterations}"
+        self._messages = f"{match[2]},{response}"
+        return response.encode()
 
     def _check_binding(self, flag: str) -> None:
         """Check that the client's channel binding flag matches the mechanism, and that there was no downgrade."""
         kind = flag.removeprefix("p=")
-        if (kind != flag) != self._binds:
+        if (kind != flag) != self._uses_binding:
             raise _malformed()
-        if self._binds and kind != BINDING_TYPE:
+        if self._uses_binding and kind != BINDING_TYPE:
             raise NetworkError(f'unsupported SCRAM channel-binding type "{kind}"', "08P01")
         if flag == "y" and self._binding:
             raise NetworkError(
@@ -102,13 +102,13 @@ class ScramExchange:
             bound, proof = b64decode(match[2]), b64decode(match[4])
         except ValueError:
             raise _malformed() from None
-        if self._binds and bound != self._bound:
+        if self._uses_binding and bound != self._expected_binding:
             raise NetworkError("SCRAM channel binding check failed", "28000")
-        right = [verifier for verifier in self._verifiers if _proves(proof, verifier, messages)]
-        agreed = bound == self._bound and match[3] == self._nonce
-        if not (right and agreed and self._known):
+        matching = [verifier for verifier in self._verifiers if _proves(proof, verifier, messages)]
+        is_consistent = bound == self._expected_binding and match[3] == self._nonce
+        if not (matching and is_consistent and self._has_verifier):
             raise failed(self._user)
-        return b"v=" + b64encode(_hmac(right[0].server_key, messages))
+        return b"v=" + b64encode(_hmac(matching[0].server_key, messages))
 
 
 def _proves(proof: bytes, verifier: Verifier, messages: str) -> bool:

@@ -75,11 +75,11 @@ class Server:
     def _cancel_elsewhere(self, process_id: int, secret: bytes) -> None:
         self._peers.tell(node_of_session(process_id), CANCEL, process_id.to_bytes(ID_BYTES, "big") + secret)
 
-    async def await_departures(self, seconds: float) -> None:
+    async def await_disconnects(self, seconds: float) -> None:
         """Wait until the clients have closed their connections, or until the timeout."""
         deadline = asyncio.get_running_loop().time() + seconds
-        while self.connections and (left := deadline - asyncio.get_running_loop().time()) > 0:
-            await asyncio.wait([client.closed for client in self.connections], timeout=left)
+        while self.connections and (remaining := deadline - asyncio.get_running_loop().time()) > 0:
+            await asyncio.wait([client.closed for client in self.connections], timeout=remaining)
 
     async def drain(self, seconds: float) -> None:
         """Stop accepting connections, and disconnect the clients."""

@@ -38,7 +38,7 @@ from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
-from shardforge.sql.session.cluster.system_settings import lacks_rules
+from shardforge.sql.session.cluster.system_settings import may_miss_rules
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin, Process
 from shardforge.sql.session.session import Session
@@ -55,7 +55,7 @@ STATUS_SECONDS = 0.5
 """How long a status request waits for this node to serve, before it is authorized with the last known roles."""
 LEASE_TICK_SECONDS = 0.1
 """The interval at which a waiting client checks whether an expired lease has been renewed."""
-SHOWN_CHARACTERS = 200
+LOGGED_CHARACTERS = 200
 """The number of characters that are logged of a statement that has blocked the event loop."""
 
 _STANDBY = {
@@ -155,7 +155,7 @@ class Sessions:
         """Resolved when this node next starts serving. None while there are no waiters."""
         self._login_key = b""
         self._interim_login_key = token_bytes(KEY_BYTES)
-        self._ended: Instance | None = None
+        self._previous_instance: Instance | None = None
         """The instance of the previous incarnation, until the next one serves. Only logins read it."""
         self._lock_waits = LockWaitLog()
         self._siblings = siblings
@@ -171,7 +171,7 @@ class Sessions:
 
     def serve(self, instance: Instance) -> None:
         """Start serving sessions on an instance."""
-        self.instance, self._ended = instance, None
+        self.instance, self._previous_instance = instance, None
         self._attach(instance)
         if self._siblings is not None and isinstance(instance.store, Store):
             self._siblings.note_incarnation(instance.store.membership.incarnation)
@@ -179,7 +179,7 @@ class Sessions:
         if served is not None:
             served.set_result(None)
 
-    def refuse_by(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
+    def set_refusal_checks(self, refusal: Callable[[], str], sickness: Callable[[], str]) -> None:
         """Refuse new clients while `refusal` returns a reason, and report not ready while `sickness` returns one."""
         self.refusal, self.sickness = refusal, sickness
 
@@ -192,7 +192,7 @@ class Sessions:
     @property
     def ready(self) -> bool:
         """Whether new clients should be routed to this node."""
-        if self.instance is None or lacks_rules(self.instance):
+        if self.instance is None or may_miss_rules(self.instance):
             return False
         return self.serves and not self.stopping and not self.sickness()
 
@@ -224,7 +224,7 @@ class Sessions:
             if instance is not None:
                 return instance
             if loop.time() >= deadline:
-                raise _nobody_serves()
+                raise _not_serving_error()
             if self._served is None:
                 self._served = loop.create_future()
             await asyncio.wait([self._served], timeout=min(LEASE_TICK_SECONDS, deadline - loop.time()))
@@ -240,13 +240,13 @@ class Sessions:
 
     def _last_known(self) -> Instance | None:
         instances = self.instances
-        return instances[0] if instances else self._ended
+        return instances[0] if instances else self._previous_instance
 
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
         known = self._last_known()
         # A stale instance rereads the rules at login.
-        if known is not None and not known.is_stale and lacks_rules(known):
+        if known is not None and not known.is_stale and may_miss_rules(known):
             return False
         return self.logins.trusts(
             self.config.security, origin, None if known is None else known.catalog.role_named(SUPERUSER)
@@ -281,14 +281,14 @@ class Sessions:
         try:
             return await self._log_in(instance, role, attempt, given, secret, idle)
         except NetworkError as error:
-            if error.sqlstate != "53300" or not (spare := self._spare_for(instance, attempt)):
+            if error.sqlstate != "53300" or not (spare := self._evictable_clients(instance, attempt)):
                 raise
         for client in spare:
             client.terminate(shutdown_error())
         await asyncio.wait([client.closed for client in spare])
         return await self._log_in(instance, role, attempt, given, secret, idle)
 
-    def _spare_for(self, instance: Instance, attempt: Attempt) -> list[Client]:
+    def _evictable_clients(self, instance: Instance, attempt: Attempt) -> list[Client]:
         """Return the idle connections that count against one of this login's limits."""
         role, database = instance.catalog.role_named(attempt.user), instance.catalog.database_named(attempt.database)
         is_full = self._is_full()
@@ -335,34 +335,34 @@ class Sessions:
         if role is None or not role.login:
             why = f'role "{user}" does not exist' if role is None else f'role "{user}" is not permitted to log in'
             raise NetworkError(why, "28000")
-        found = instance.catalog.database_named(database)
-        if found is None:
+        database_entry = instance.catalog.database_named(database)
+        if database_entry is None:
             raise QueryError(f'database "{database}" does not exist', "3D000")
-        if found.closed:
+        if database_entry.closed:
             raise QueryError(f'database "{database}" is not currently accepting connections', "55000")
         access = access_of(instance.catalog.current(database), role)
         if access is not None and "c" not in rights_of(access.catalog.database, access.roles):
             detail = "User does not have CONNECT privilege."
             raise QueryError(f'permission denied for database "{database}"', "42501", detail=detail)
-        self._check_room(role)
-        if 0 <= role.connection_limit <= self._sessions_of(user) and not role.superuser:
+        self._check_max_connections(role)
+        if 0 <= role.connection_limit <= self._count_sessions_of(user) and not role.superuser:
             raise _too_many("role", user)
-        own = session_defaults(found, role)
+        role_defaults = session_defaults(database_entry, role)
         given = {ascii_lower(name): value for name, value in given.items()}
-        as_role = given.pop(ROLE, own.get(ROLE, NO_ROLE))
+        as_role = given.pop(ROLE, role_defaults.get(ROLE, NO_ROLE))
         origin = origin._replace(system_user=system_user(instance, attempt))
-        source = (role, found, self.live.changes)
+        source = (role, database_entry, self.live.changes)
         if idle is not None and idle.source_of_defaults == source:
             session = idle
             session.resume(origin)
         else:
-            settings = self._settings_for(instance, role, origin, own, given)
+            settings = self._settings_for(instance, role, origin, role_defaults, given)
             self._attach(instance)
             session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
             session.source_of_defaults = source
             session.timer.terminate = partial(self._terminate, session)
         if as_role != NO_ROLE:
-            _become(session, as_role)
+            _set_initial_role(session, as_role)
         return session
 
     def _settings_for(
@@ -408,14 +408,14 @@ class Sessions:
             session.instance.remove(session)
             raise
 
-    def _sessions_of(self, user: str) -> int:
+    def _count_sessions_of(self, user: str) -> int:
         return sum(one.user_of(session) == user for one in self.instances for session in one.sessions.values())
 
     def _is_full(self) -> bool:
         elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
         return elsewhere + sum([len(one.sessions) for one in self.instances]) >= self.config.sql.max_connections
 
-    def _check_room(self, role: Role) -> None:
+    def _check_max_connections(self, role: Role) -> None:
         """Raise 53300 at max_connections. A few superusers may exceed it, so that they can terminate other sessions."""
         if not self._is_full():
             return
@@ -440,7 +440,7 @@ class Sessions:
         """Terminate every session of the serving instance, and send the reason to its client."""
         instance, self.instance = self.instance, None
         if instance is not None:
-            self._ended = instance
+            self._previous_instance = instance
             await self.end_sessions(instance, reason)
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:
@@ -484,7 +484,7 @@ class Sessions:
         """
         for session, client in self.clients.copy().items():
             if client.is_running:
-                return f"process {session.process_id}: {redacted(session.query)[:SHOWN_CHARACTERS]!r}"
+                return f"process {session.process_id}: {redacted(session.query)[:LOGGED_CHARACTERS]!r}"
         return ""
 
     def interrupt_session(self, session: Process, terminate: bool) -> bool:  # a callback
@@ -516,7 +516,7 @@ async def _until_open(catalog: CatalogStore, name: str) -> None:
         catalog.locks.release_all(owner)
 
 
-def _become(session: Session, role: str) -> None:
+def _set_initial_role(session: Session, role: str) -> None:
     """Run SET ROLE at the start of a session. If that fails, the session is removed and the error is raised."""
     try:
         session.settings.set(ROLE, role)
@@ -539,7 +539,7 @@ def _cancelled() -> QueryError:
     return QueryError("canceling statement due to user request", "57014")
 
 
-def _nobody_serves() -> ConsensusError:
+def _not_serving_error() -> ConsensusError:
     return ConsensusError(
         "no node serves the cluster at present",
         hint="Try again in a moment, or look at it with: shardforge cluster status",

@@ -23,20 +23,20 @@ _SESSIONS, _INCARNATION, _NODE, _METRICS_PORT = range(_FIELDS)
 class Siblings:
     """One process's view of the machine's processes."""
 
-    def __init__(self, numbers: memoryview, place: int, pages: Sequence[memoryview] = ()) -> None:
-        self.memory = MachineMemory(pages, place) if pages else None
+    def __init__(self, numbers: memoryview, index: int, pages: Sequence[memoryview] = ()) -> None:
+        self.memory = MachineMemory(pages, index) if pages else None
         """The shared pages through which the processes read each other's replicas. None if that is not supported."""
         self._all = numbers
-        self._own = numbers[place * _FIELDS : (place + 1) * _FIELDS]
+        self._own = numbers[index * _FIELDS : (index + 1) * _FIELDS]
 
     @classmethod
     def for_each_of(cls, count: int) -> Sequence[Siblings]:
         """Allocate the shared memory, and return a view for each of `count` processes."""
         numbers = memoryview(mmap.mmap(-1, count * _FIELDS * 8)).cast("q")
-        shares = count > 1 and platform.machine().lower() in ORDERED_PROCESSORS
+        shares_pages = count > 1 and platform.machine().lower() in ORDERED_PROCESSORS
         # Anonymous memory takes no space in /dev/shm, and only forked processes can access it.
-        pages = [memoryview(mmap.mmap(-1, PAGE_BYTES)) for _ in range(count if shares else 0)]
-        return [cls(numbers, place, pages) for place in range(count)]
+        pages = [memoryview(mmap.mmap(-1, PAGE_BYTES)) for _ in range(count if shares_pages else 0)]
+        return [cls(numbers, index, pages) for index in range(count)]
 
     def note_sessions(self, count: int) -> None:
         """Publish this process's session count."""

@@ -9,7 +9,7 @@ from shardforge.errors import DatabaseError, Reaction
 from shardforge.ports import Clock
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.redaction import logged_message, redacted
-from shardforge.server.statement_texts import counted_as
+from shardforge.server.statement_texts import query_id_and_text
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.routines.conditions import standard_states
 from shardforge.sql.session.commands.examples import example_of
@@ -21,7 +21,7 @@ from shardforge.telemetry.spans import Span, Tracing
 from shardforge.telemetry.statement_metrics import Identity
 from shardforge.telemetry.statement_tallies import Tally
 
-_DEFINING: Final = (
+_DDL_PREFIXES: Final = (
     *("create", "alter", "drop", "grant", "rename", "comment", "define", "reassign", "refresh", "cluster"),
     *("indexstmt", "viewstmt", "rulestmt", "compositetypestmt", "selectstmt"),
 )
@@ -61,8 +61,8 @@ class StatementLog:
             self._record(self.tracing, session, kind, self._clock.wall_us() - int(seconds * 1e6), "")
         slow = seconds >= settings.slow_seconds
         if slow or (settings.logs_statements and _is_logged(session, _executed(session, prepared))):
-            took = {"milliseconds": round(seconds * 1000, 3)}
-            run_to_end(_write, "slow statement" if slow else "statement", session, kind, prepared.text, took)
+            duration = {"milliseconds": round(seconds * 1000, 3)}
+            run_to_end(_write, "slow statement" if slow else "statement", session, kind, prepared.text, duration)
 
     def _record(self, tracing: Tracing, session: Session, kind: str, start_us: int, sqlstate: str) -> None:
         parent, end_us = tracing.parent, self._clock.wall_us()  # other statements may finish during the redaction
@@ -71,11 +71,11 @@ class StatementLog:
 
     def _tally(self, session: Session, prepared: Prepared) -> Tally:
         settings, counted = session.settings, _executed(session, prepared)
-        query_id, text = counted_as(counted.text, planned=counted.executable is not None)
+        query_id, text = query_id_and_text(counted.text, planned=counted.executable is not None)
         identity = Identity(settings.user_oid, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
-        way = execution_paths.ORDINARY if counted.executable is None else counted.executable.way
-        tally.by_key = way in (execution_paths.READ_BY_KEY, execution_paths.ONE_ROW) and counted.kind != "insert"
+        path = execution_paths.ORDINARY if counted.executable is None else counted.executable.way
+        tally.by_key = path in (execution_paths.READ_BY_KEY, execution_paths.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
         if counted is prepared or planned.miss or tally.example is None:  # an EXECUTE reaches this on every run
             example = example_of(session, counted)
@@ -131,7 +131,7 @@ def _executed(session: Session, prepared: Prepared) -> Prepared:
 
 def _is_logged_kind(session: Session, kind: str) -> bool:
     level = session.settings.show("log_statement")
-    return level == "all" or kind.startswith(_DEFINING) or (level == "mod" and kind.startswith(_MODIFYING))
+    return level == "all" or kind.startswith(_DDL_PREFIXES) or (level == "mod" and kind.startswith(_MODIFYING))
 
 
 def _is_logged(session: Session, prepared: Prepared) -> bool:

@@ -20,7 +20,7 @@ from asn1crypto.x509 import Certificate
 from shardforge.config import SecurityConfig
 from shardforge.errors import NetworkError
 from shardforge.scheduler.waiting import settle
-from shardforge.server.listener import ALPN, clients_end
+from shardforge.server.listener import ALPN, client_fd_limit
 
 PeerContexts = tuple[ssl.SSLContext, ssl.SSLContext]
 """The contexts for accepting and for dialling."""
@@ -52,10 +52,10 @@ class Certificates(NamedTuple):
 
     def problem(self, now_us: int, host: str | None = None) -> str:
         """Return the reason why others will reject this node when they dial it at `host`, or an empty string."""
-        for key, end in self.expiries.items():
-            if end <= datetime.fromtimestamp(now_us / 1e6, UTC):
-                return f"security.{key} has expired on {end:%Y-%m-%d %H:%M} UTC"
-        why = "" if self.peers is None else _own_verdict(self.peers, host)
+        for key, expiry in self.expiries.items():
+            if expiry <= datetime.fromtimestamp(now_us / 1e6, UTC):
+                return f"security.{key} has expired on {expiry:%Y-%m-%d %H:%M} UTC"
+        why = "" if self.peers is None else _self_handshake_error(self.peers, host)
         return why and f"security.tls_certificate is not valid between nodes: {why}"
 
 
@@ -120,7 +120,7 @@ def _chain(key: str, file: str) -> list[bytes]:
     return chain
 
 
-def _own_verdict(contexts: PeerContexts, host: str | None) -> str:
+def _self_handshake_error(contexts: PeerContexts, host: str | None) -> str:
     """Run a TLS handshake between this node's own two contexts, in memory. Returns why it failed, or "" on success.
 
     This gives a precise diagnosis. A real peer would only close the connection, without giving a reason.
@@ -177,7 +177,7 @@ async def until_readable(transport: asyncio.Transport) -> None:
     readable: asyncio.Future[None] = loop.create_future()
     descriptor = os.dup(transport.get_extra_info("socket").fileno())  # a loop cannot watch a transport's descriptor
     try:
-        if descriptor < clients_end():
+        if descriptor < client_fd_limit():
             loop.add_reader(descriptor, settle, readable, None)
             await readable
     finally:

@@ -65,7 +65,7 @@ class ShardServices:
         self._tasks = Tasks()
         self.client = ShardClient(host, network, nodes, clock)
         host.peers.on_answers = self.client.take_answers
-        network.on_broken(self.client.repeat_calls)
+        network.on_broken(self.client.retry_calls)
         self.authority = authority = Authority(host, clock, nodes)
         self.oracle = Oracle(authority, self.client, self._tasks)
         calls = self.calls = Calls(host.node, network, lambda: self.controller)
@@ -88,11 +88,11 @@ class ShardServices:
         """The node of the cluster's controller, which is the meta shard's leader, according to the local shard map."""
         return self.client.router.shard_of(META_START).node or None
 
-    async def _on_reclaim(self, asked: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:
-        if asked[1].node != self.host.node:
+    async def _on_reclaim(self, request: tuple[int, Location, int]) -> tuple[list[ReclaimedLock], bool]:
+        if request[1].node != self.host.node:
             # Update the map first, so that any lock that a previous leader still grants is ignored (rule R6).
-            self.client.learn(asked[1])
-        return ([], False) if self.claimant is None else self.claimant.claims(*asked)
+            self.client.learn(request[1])
+        return ([], False) if self.claimant is None else self.claimant.claims(*request)
 
     async def _on_living(self, txns: list[TxnId]) -> list[TxnId]:
         return [] if self.claimant is None else self.claimant.living(txns)

@@ -27,11 +27,11 @@ QUOTA_SHARE: Final = 0.1
 STALL_SECONDS: Final = (0.3, 0.8)
 
 
-def _between(bounds: tuple[float, float], severity: float) -> float:
+def _interpolate(bounds: tuple[float, float], severity: float) -> float:
     return bounds[0] + severity * (bounds[1] - bounds[0])
 
 
-async def _keep[T](setting: dict[T, float], key: T, value: float, seconds: float) -> None:
+async def _set_temporarily[T](setting: dict[T, float], key: T, value: float, seconds: float) -> None:
     setting[key] = value
     try:
         await asyncio.sleep(seconds)
@@ -41,28 +41,28 @@ async def _keep[T](setting: dict[T, float], key: T, value: float, seconds: float
 
 async def hung_disk(world: World, node: SimNode, seconds: float, _severity: float) -> None:
     """Make every disk call hang."""
-    await _keep(world.disk_delays, node.id, math.inf, seconds)
+    await _set_temporarily(world.disk_delays, node.id, math.inf, seconds)
 
 
 async def crawling_disk(world: World, node: SimNode, seconds: float, severity: float) -> None:
     """Make every disk call take a large fraction of a second or longer."""
-    await _keep(world.disk_delays, node.id, _between(CRAWL_SECONDS, severity), seconds)
+    await _set_temporarily(world.disk_delays, node.id, _interpolate(CRAWL_SECONDS, severity), seconds)
 
 
 async def far(world: World, node: SimNode, seconds: float, severity: float) -> None:
     """Add a constant latency to all messages to and from the node."""
-    await _keep(world.distances, node.id, _between(DISTANCE_SECONDS, severity), seconds)
+    await _set_temporarily(world.distances, node.id, _interpolate(DISTANCE_SECONDS, severity), seconds)
 
 
 async def lossy(world: World, node: SimNode, seconds: float, severity: float) -> None:
     """Make the node's links lose packets, which TCP retransmits."""
-    await _keep(world.losses, node.id, _between(LOSS, severity), seconds)
+    await _set_temporarily(world.losses, node.id, _interpolate(LOSS, severity), seconds)
 
 
 async def throttled(world: World, node: SimNode, seconds: float, severity: float) -> None:
     """Stop the process for most of each short period, as an exhausted CPU quota does."""
-    period = _between(QUOTA_SECONDS, severity)
-    await _in_turns(world, node, seconds, stands=(1 - QUOTA_SHARE) * period, runs=QUOTA_SHARE * period)
+    period = _interpolate(QUOTA_SECONDS, severity)
+    await _pause_repeatedly(world, node, seconds, stands=(1 - QUOTA_SHARE) * period, runs=QUOTA_SHARE * period)
 
 
 async def starved(world: World, node: SimNode, seconds: float, severity: float) -> None:
@@ -76,10 +76,10 @@ async def starved(world: World, node: SimNode, seconds: float, severity: float) 
 
 async def pausing(world: World, node: SimNode, seconds: float, severity: float) -> None:
     """Pause the process repeatedly, each time for about an election timeout."""
-    await _in_turns(world, node, seconds, stands=_between(STALL_SECONDS, severity), runs=0.7)
+    await _pause_repeatedly(world, node, seconds, stands=_interpolate(STALL_SECONDS, severity), runs=0.7)
 
 
-async def _in_turns(world: World, node: SimNode, seconds: float, *, stands: float, runs: float) -> None:
+async def _pause_repeatedly(world: World, node: SimNode, seconds: float, *, stands: float, runs: float) -> None:
     for _ in range(math.ceil(seconds / (stands + runs))):
         world.pause(node.id)
         try:

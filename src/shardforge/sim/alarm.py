@@ -13,15 +13,15 @@ from math import inf
 from random import Random
 from types import FrameType
 
-from shardforge.adapters.alarm import may_stop
+from shardforge.adapters.alarm import can_interrupt
 from shardforge.scheduler.slices import Scheduler
 
-CALLS_A_SLICE = 400
+CALLS_PER_SLICE = 400
 """The mean number of calls before the alarm fires. Binding and planning a short statement take a few thousand."""
 
 
 class CountingAlarm:
-    """Preempts a scheduler's work after a seeded number of calls, as soon as `may_stop` allows it."""
+    """Preempts a scheduler's work after a seeded number of calls, as soon as `can_interrupt` allows it."""
 
     def __init__(self, scheduler: Scheduler, seed: int, stops: Counter[str]) -> None:
         self._scheduler = scheduler
@@ -31,7 +31,7 @@ class CountingAlarm:
 
     def set(self) -> None:
         """Start counting. The scheduler calls this whenever preemptible work resumes."""
-        self._calls_left = self._dice.expovariate(1 / CALLS_A_SLICE)
+        self._calls_left = self._dice.expovariate(1 / CALLS_PER_SLICE)
         sys.setprofile(self._look)
 
     def _look(self, frame: FrameType, event: str, _argument: object) -> None:
@@ -40,7 +40,7 @@ class CountingAlarm:
             sys.setprofile(None)
         elif event == "call":
             self._calls_left -= 1
-            if self._calls_left < 0 and scheduler.is_on_stack() and may_stop(frame):
+            if self._calls_left < 0 and scheduler.is_on_stack() and can_interrupt(frame):
                 self._stops[frame.f_globals["__name__"]] += 1
                 sys.setprofile(None)
                 scheduler.ends = -inf

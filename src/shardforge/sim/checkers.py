@@ -1,6 +1,6 @@
 """Checks the history that a workload's clients recorded for consistency violations. Pure functions.
 
-`linearizable` searches for a valid order of the reads and writes of one register. `wrong_lists` checks that
+`linearizable` searches for a valid order of the reads and writes of one register. `list_anomalies` checks that
 transactions which read lists and append to them are strictly serializable. An operation whose client got no response
 (`unknown`) may have taken effect at any time after it began, or never.
 
@@ -79,7 +79,7 @@ class Transaction:
     elements: list[Element] = field(default_factory=list)
 
 
-def wrong_lists(transactions: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
+def list_anomalies(transactions: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
     """Return the anomalies in a history of transactions that read lists and append to them.
 
     `final` gives the order of the appends. This detects appends that are lost, duplicated or present despite an abort,
@@ -108,22 +108,22 @@ def wrong_lists(transactions: Sequence[Transaction], final: Mapping[int, Sequenc
             committed.append(transaction)
     for transaction in committed:
         if transaction.outcome == "ok":
-            wrong += _wrong_reads(transaction, final)
+            wrong += _read_anomalies(transaction, final)
     return wrong or _cycles(committed, final)
 
 
-def _wrong_reads(transaction: Transaction, final: Mapping[int, Sequence[int]]) -> list[str]:
-    wrong = []
-    own: dict[int, list[int]] = {}
+def _read_anomalies(transaction: Transaction, final: Mapping[int, Sequence[int]]) -> list[str]:
+    anomalies = []
+    own_appends: dict[int, list[int]] = {}
     for element in transaction.elements:
-        mine = own.setdefault(element.key, [])
+        mine = own_appends.setdefault(element.key, [])
         if element.kind == "append":
             mine += element.values
         elif element.values != list(final[element.key][: len(element.values)]):
-            wrong.append(f"list {element.key} was read as {element.values}, which is no prefix")
+            anomalies.append(f"list {element.key} was read as {element.values}, which is no prefix")
         elif element.values[len(element.values) - len(mine) :] != mine:
-            wrong.append(f"list {element.key} was read without the reader's own appends")
-    return wrong
+            anomalies.append(f"list {element.key} was read without the reader's own appends")
+    return anomalies
 
 
 def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]) -> list[str]:
@@ -134,11 +134,11 @@ def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]
         for e in transaction.elements
         if e.kind == "append"
     }
-    after: dict[int, set[int]] = {number: set() for number in range(len(committed))}
+    successors: dict[int, set[int]] = {number: set() for number in range(len(committed))}
 
     def follows(earlier: int, later: int) -> None:
         if earlier != later:
-            after[earlier].add(later)
+            successors[earlier].add(later)
 
     for key, values in final.items():
         for one, next_one in pairwise(values):
@@ -153,40 +153,40 @@ def _cycles(committed: Sequence[Transaction], final: Mapping[int, Sequence[int]]
                     follows(writer[element.key, values[seen - 1]], number)
                 if seen < len(values):
                     follows(number, writer[element.key, values[seen]])
-    _follow_time(committed, after)
-    left = _on_cycles(after)
-    names = [str(committed[number]) for number in left if number < len(committed)]
+    _add_realtime_edges(committed, successors)
+    on_cycles = _on_cycles(successors)
+    names = [str(committed[number]) for number in on_cycles if number < len(committed)]
     return [f"these transactions have no order: {'; '.join(names)}"] if names else []
 
 
-def _follow_time(committed: Sequence[Transaction], after: dict[int, set[int]]) -> None:
+def _add_realtime_edges(committed: Sequence[Transaction], successors: dict[int, set[int]]) -> None:
     """Add real-time edges, so that a transaction precedes all that began after it ended.
 
     Points in time become extra graph nodes, which keeps the number of edges small.
     """
-    moments: list[tuple[float, int, bool]] = []
+    events: list[tuple[float, int, bool]] = []
     for number, transaction in enumerate(committed):
-        moments.append((transaction.began, number, True))
+        events.append((transaction.began, number, True))
         if transaction.outcome == "ok":
-            moments.append((transaction.ended, number, False))
-    before: int | None = None
-    for _, number, begins in sorted(moments):
+            events.append((transaction.ended, number, False))
+    last_time_node: int | None = None
+    for _, number, begins in sorted(events):
         if begins:
-            if before is not None:
-                after[before].add(number)
+            if last_time_node is not None:
+                successors[last_time_node].add(number)
             continue
-        moment = len(after)
-        after[moment] = set()
-        after[number].add(moment)
-        if before is not None:
-            after[before].add(moment)
-        before = moment
+        time_node = len(successors)
+        successors[time_node] = set()
+        successors[number].add(time_node)
+        if last_time_node is not None:
+            successors[last_time_node].add(time_node)
+        last_time_node = time_node
 
 
-def _on_cycles(after: Mapping[int, set[int]]) -> list[int]:
+def _on_cycles(successors: Mapping[int, set[int]]) -> list[int]:
     """The nodes left after repeatedly removing those without predecessors, and then those without successors."""
-    left = dict(after)
-    for graph in (dict(after), _reversed(after)):
+    remaining = dict(successors)
+    for graph in (dict(successors), _reversed(successors)):
         degree = dict.fromkeys(graph, 0)
         for targets in graph.values():
             for target in targets:
@@ -194,17 +194,17 @@ def _on_cycles(after: Mapping[int, set[int]]) -> list[int]:
         free = [number for number, count in degree.items() if not count]
         while free:
             number = free.pop()
-            left.pop(number, None)
+            remaining.pop(number, None)
             for target in graph[number]:
                 degree[target] -= 1
                 if not degree[target]:
                     free.append(target)
-    return sorted(left)
+    return sorted(remaining)
 
 
-def _reversed(after: Mapping[int, set[int]]) -> dict[int, set[int]]:
-    graph: dict[int, set[int]] = {number: set() for number in after}
-    for number, targets in after.items():
+def _reversed(successors: Mapping[int, set[int]]) -> dict[int, set[int]]:
+    graph: dict[int, set[int]] = {number: set() for number in successors}
+    for number, targets in successors.items():
         for target in targets:
             graph[target].add(number)
     return graph

@@ -29,7 +29,7 @@ COMMAND_SECONDS = 8.0
 TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
 """The maximum time that a client waits for a paused node before it tries another."""
-EXCUSE_SECONDS = 1.0
+GRACE_SECONDS = 1.0
 """The grace period during which a 40001 at READ COMMITTED is still accepted after a process has lost its locks.
 
 A process loses its locks if it misses a *lock reclaim*, a leader's request to report the locks that it holds. The
@@ -37,7 +37,7 @@ leader counts the miss before it applies the log entry that revokes the locks, a
 granted in between.
 """
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
-AT_HOME = 0.8  # the probability that a client with a `home` node uses it
+HOME_PROBABILITY = 0.8  # the probability that a client with a `home` node uses it
 KEPT = 0.9
 """The probability that a connection is reused."""
 
@@ -126,18 +126,18 @@ class Client:
 
         READ COMMITTED may get 40001 only if a process lost its locks or a commit was aborted.
         """
-        watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
+        watched, causes_before = _WatchedSession(session), self._excuses_a_while_ago()
         try:
             return await work(cast("Session", watched))
         except DatabaseError as error:
-            if error.sqlstate == "40001" and watched.read_committed and self._excuses() == excuses:
+            if error.sqlstate == "40001" and watched.read_committed and self._excuses() == causes_before:
                 self.unexpected.append(f"a needless 40001 for {watched.statement}: {error}")
             raise
 
     def _excuses_a_while_ago(self) -> int:
         now, counted = asyncio.get_running_loop().time(), self._counted
         counted.append((now, self._excuses()))
-        while counted[1][0] < now - EXCUSE_SECONDS:
+        while counted[1][0] < now - GRACE_SECONDS:
             counted.popleft()
         return counted[0][1]
 
@@ -168,19 +168,19 @@ class Client:
     async def _connected[T](self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
         """Run `work` over a wire connection to any node, reusing the last connection if it is still usable."""
         await asyncio.sleep(self._world.delay())
-        kept = self._kept.pop() if self._kept else None
-        if kept is not None and kept[0].id in self._world.avoided:
-            kept[1].close()
-        if kept is None or kept[1].is_closing():
+        connection = self._kept.pop() if self._kept else None
+        if connection is not None and connection[0].id in self._world.avoided:
+            connection[1].close()
+        if connection is None or connection[1].is_closing():
             running = [node for node in self._nodes if node.running and node.id not in self._world.avoided]
             if not running:
                 return Answer("refused")
             node = self._choose(running)
-            kept = node, node.connect()
-        node, driver = kept
+            connection = node, node.connect()
+        node, driver = connection
         answer = await self._over(node, driver, work, seconds)
         if driver.idle and self.random.random() < KEPT:
-            self._kept.append(kept)
+            self._kept.append(connection)
         else:
             driver.close()
         return answer
@@ -290,14 +290,14 @@ class Client:
         return Answer("unknown")
 
     def _choose(self, nodes: Sequence[SimNode]) -> SimNode:
-        if self.home is not None and self.home in nodes and self.random.random() < AT_HOME:
+        if self.home is not None and self.home in nodes and self.random.random() < HOME_PROBABILITY:
             return self.home
         return self.random.choice(nodes)
 
     async def _find(self, standby: bool, seconds: float) -> SimNode | None:
         loop = asyncio.get_running_loop()
-        end = loop.time() + seconds
-        while loop.time() < end:
+        deadline = loop.time() + seconds
+        while loop.time() < deadline:
             node = self._choose(self._nodes)
             if node.id not in self._world.avoided and (node.standby if standby else node.instance):
                 await asyncio.sleep(self._world.delay())
@@ -324,10 +324,10 @@ async def execute_all(statements: Sequence[str], session: Session) -> None:
 
 async def succeeds(session: Session, statement: str, *sqlstates: str) -> bool:
     """Run a statement. Returns False if it fails with one of `sqlstates`, and raises any other error."""
-    return await ends_well(session.execute(statement), *sqlstates)
+    return await completes(session.execute(statement), *sqlstates)
 
 
-async def ends_well(work: Awaitable[Any], *sqlstates: str) -> bool:
+async def completes(work: Awaitable[Any], *sqlstates: str) -> bool:
     """Like `succeeds`, for any awaitable."""
     try:
         await work
@@ -342,4 +342,4 @@ async def copy_in(connection: Session, command: str, data: bytes, random: Random
     """Send COPY data in chunks with arbitrary boundaries. Returns False if it fails on a duplicate key."""
     size = random.randint(len(data) // 8 + 1, len(data) // 2 + 1)
     pieces = [data[start : start + size] for start in range(0, len(data), size)]
-    return await ends_well(cast("Driver", connection).copy_in(command, pieces), "23505")
+    return await completes(cast("Driver", connection).copy_in(command, pieces), "23505")

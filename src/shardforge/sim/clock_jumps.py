@@ -19,7 +19,7 @@ SMALL_JUMPS_US = (100_000, 400_000, 3_000_000)
 
 They are too small for the nodes' stored state to reveal a slow clock after all nodes restart.
 """
-ONE_CLOCK = 0.7
+ONE_CLOCK_PROBABILITY = 0.7
 TOGETHER = 0.6
 """The probability that several clocks jump by the same amount."""
 TICK_SECONDS = 0.1
@@ -38,12 +38,12 @@ class ClockJumps:
         """Offset a node's clock for a while, and sometimes the clocks of other nodes too."""
         if self._busy or (self._recovering is not None and not self._recovering.done()):
             return
-        choice = self._world.random
-        outvoted = len(self._nodes) >= FACTOR and choice.random() < ONE_CLOCK
-        nodes = [node] if outvoted else choice.sample(self._nodes, choice.randint(1, len(self._nodes)))
+        rng = self._world.random
+        outvoted = len(self._nodes) >= FACTOR and rng.random() < ONE_CLOCK_PROBABILITY
+        nodes = [node] if outvoted else rng.sample(self._nodes, rng.randint(1, len(self._nodes)))
         sizes = JUMPS_US if outvoted else JUMPS_US + SMALL_JUMPS_US
-        jumps = [choice.choice((-1, 1)) * choice.choice(sizes) for _ in nodes]
-        if choice.random() < TOGETHER:
+        jumps = [rng.choice((-1, 1)) * rng.choice(sizes) for _ in nodes]
+        if rng.random() < TOGETHER:
             jumps = [jumps[0]] * len(nodes)
         self._busy = True
         if not outvoted:
@@ -59,11 +59,11 @@ class ClockJumps:
 
     async def _recover(self) -> None:
         """Wait until the nodes' clocks and the cluster's time are correct, then resume the time checks."""
-        while not self._knows_the_time():  # noqa: ASYNC110 - polls several nodes from outside
+        while not self._has_true_time():  # noqa: ASYNC110 - polls several nodes from outside
             await asyncio.sleep(TICK_SECONDS)
         self._world.time.recover()
 
-    def _knows_the_time(self) -> bool:
+    def _has_true_time(self) -> bool:
         if not all(node.running for node in self._nodes):
             return False
         services = [node.services for node in self._nodes]

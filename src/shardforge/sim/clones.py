@@ -37,7 +37,7 @@ class Clones:
         """The number of originals that stopped permanently."""
         self._world = world
         self._nodes = nodes
-        self._mistakes = mistakes
+        self._violations = mistakes
         self._made = 0
 
     async def clone(self, node: SimNode, seconds: float) -> None:
@@ -49,10 +49,10 @@ class Clones:
         twin = node.copy_to(f"copy{self._made}")
         try:
             await asyncio.sleep(seconds)
-            await self._world.random.choice((self._beside, self._in_its_absence, self._behind_a_cut))(node, twin)
+            await self._world.random.choice((self._beside, self._start_while_down, self._start_partitioned))(node, twin)
             await self._judge(node, twin)
         except TimeoutError as error:
-            self._mistakes.append(f"node {node.id} and its copy: {error}")
+            self._violations.append(f"node {node.id} and its copy: {error}")
         finally:
             await node.forget_copy()
             self.under_way = False
@@ -60,22 +60,22 @@ class Clones:
     async def _beside(self, _node: SimNode, twin: SimNode) -> None:
         twin.start()
 
-    async def _in_its_absence(self, node: SimNode, twin: SimNode) -> None:
+    async def _start_while_down(self, node: SimNode, twin: SimNode) -> None:
         if node.running:
             await node.crash()
-        await self._let_try(twin)
+        await self._start_and_wait(twin)
 
-    async def _behind_a_cut(self, node: SimNode, twin: SimNode) -> None:
+    async def _start_partitioned(self, node: SimNode, twin: SimNode) -> None:
         """Partition the original from its copy. Half of the time, some nodes stay on the original's side."""
         world = self._world
         share = world.random.choice((0.0, 0.5))
         near = {one.address for one in self._nodes if one is node or world.random.random() < share}
         far = {twin.address, *(one.address for one in self._nodes)} - near
         world.apart = {frozenset((one, other)) for one in near for other in far}
-        await self._let_try(twin)
+        await self._start_and_wait(twin)
         world.apart = set()
 
-    async def _let_try(self, twin: SimNode) -> None:
+    async def _start_and_wait(self, twin: SimNode) -> None:
         twin.start()
         await comes_true(lambda: twin.serves or not twin.running, self._world.random.uniform(0, AWAY_SECONDS_MAX))
 
@@ -88,10 +88,10 @@ class Clones:
                 return not (node.running and twin.running)
             return not (node.is_starting or twin.is_starting)  # a full disk can make both starts fail
 
-        await _demand(one_has_stopped, "both go on")
+        await _require(one_has_stopped, "both go on")
         if twin.running:
             self.takeovers += 1
-            await _demand(lambda: twin.serves and has_caught_up(twin), "the copy has taken over, but does not serve")
+            await _require(lambda: twin.serves and has_caught_up(twin), "the copy has taken over, but does not serve")
             await twin.crash()
             node.take_disk_of(twin, twin.address)
             node.start()
@@ -112,15 +112,15 @@ def has_caught_up(node: SimNode) -> bool:
     return all(has_reached(one.group.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
 
 
-async def _demand(holds: Callable[[], bool], otherwise: str) -> None:
-    if not await comes_true(holds, PROGRESS_SECONDS):
-        raise TimeoutError(otherwise)
+async def _require(condition: Callable[[], bool], message: str) -> None:
+    if not await comes_true(condition, PROGRESS_SECONDS):
+        raise TimeoutError(message)
 
 
-async def comes_true(holds: Callable[[], bool], seconds: float) -> bool:
+async def comes_true(condition: Callable[[], bool], seconds: float) -> bool:
     """Wait for a condition, and return whether it became true in time."""
     for _ in range(round(seconds / TICK_SECONDS)):
-        if holds():
+        if condition():
             return True
         await asyncio.sleep(TICK_SECONDS)
     return False

@@ -202,7 +202,7 @@ class SimNode:
             self._machine = world.machines.setdefault(first_process(number, machines), SimMachine(processes, rate))
             rate = self._machine.clock_rate
         self.clock = SimClock(world, self.id, rate, world.random.randrange(-SKEW_US_MAX, SKEW_US_MAX))
-        self._life: asyncio.Task[None] | None = None
+        self._process_task: asyncio.Task[None] | None = None
         """The task that runs for the lifetime of the current process."""
         self._dying: set[asyncio.Task[None]] = set()
         self._twin: SimNode | None = None
@@ -245,15 +245,13 @@ class SimNode:
     def _environment(self) -> Environment:
         world, machine, disk = self._world, self._machine, self.disk
         disk.files.fails = partial(world.disk_error, self.id)
-        chance = random.Random(world.random.getrandbits(64))
-        mirrors = (
-            None if machine is None else partial(machine.mirroring, self._place, chance.getrandbits(NAME_BITS), disk)
-        )
+        rng = random.Random(world.random.getrandbits(64))
+        mirrors = None if machine is None else partial(machine.mirroring, self._place, rng.getrandbits(NAME_BITS), disk)
         return Environment(
-            process=Process(f"{self.address} of {world.cluster_id}", chance.randrange(1, 1 << 22), self.clock.wall_us),
+            process=Process(f"{self.address} of {world.cluster_id}", rng.randrange(1, 1 << 22), self.clock.wall_us),
             clock=self.clock,
-            random=chance,
-            token=lambda size: chance.randbytes(size).hex(),
+            random=rng,
+            token=lambda size: rng.randbytes(size).hex(),
             workers=Launcher(partial(SimWorker, world)),
             open_threads=partial(SimBlocking, world, self.id, disk.files),
             read_config=self._read_config,
@@ -285,8 +283,8 @@ class SimNode:
         if error is replica.failure and not isinstance(error, DatabaseError | OSError):
             self._world.bugs.append(f"node {self.id} shard {replica.id} has stopped on {error!r}")
 
-    def _open_network(self, _node: NodeId, _cluster_id: str, chance: random.Random) -> SimNetwork:
-        self._network = SimNetwork(self._world, self.address, chance.randbytes(8).hex(), self.on_key)
+    def _open_network(self, _node: NodeId, _cluster_id: str, rng: random.Random) -> SimNetwork:
+        self._network = SimNetwork(self._world, self.address, rng.randbytes(8).hex(), self.on_key)
         return self._network
 
     async def _listen(self, _server: Server) -> tuple[str, int]:
@@ -297,12 +295,12 @@ class SimNode:
     @property
     def running(self) -> bool:
         """Whether the node is running and has its id."""
-        return self._life is not None and self.node.parts is not None
+        return self._process_task is not None and self.node.parts is not None
 
     @property
     def is_starting(self) -> bool:
         """Whether it has a process that is still starting, or that will retry its start."""
-        return self._life is not None and not self.running
+        return self._process_task is not None and not self.running
 
     @property
     def serves(self) -> bool:
@@ -399,10 +397,10 @@ class SimNode:
 
         A node that is already a cluster member is running when this returns.
         """
-        if self._life is None and not self.record.superseded and not self.has_left:
+        if self._process_task is None and not self.record.superseded and not self.has_left:
             self._make_node()
             self._terminated = asyncio.Event()
-            self._life = asyncio.create_task(self._live(self.node, Begun(self.node.start()), self._terminated))
+            self._process_task = asyncio.create_task(self._live(self.node, Begun(self.node.start()), self._terminated))
 
     async def _live(self, node: Node, starting: Begun, terminated: asyncio.Event) -> None:
         """Run the node like `shardforge start`, and restart it as a supervisor would."""
@@ -414,19 +412,19 @@ class SimNode:
             await asyncio.sleep(0 if isinstance(error, SupersededError) else RESTART_SECONDS)
         else:
             self._counters.append(node.services.leaders.counters)
-            belonging = asyncio.create_task(self._belong(node))
-            belonging.add_done_callback(lambda _: terminated.set())
+            membership_task = asyncio.create_task(self._wait_for_dismissal(node))
+            membership_task.add_done_callback(lambda _: terminated.set())
             try:
                 await terminated.wait()
             finally:
-                belonging.cancel()
+                membership_task.cancel()
             await node.stop()
-        if self._life is asyncio.current_task():  # otherwise it has just crashed
+        if self._process_task is asyncio.current_task():  # otherwise it has just crashed
             self._exit()
             if not terminated.is_set():
                 self.start()
 
-    async def _belong(self, node: Node) -> None:
+    async def _wait_for_dismissal(self, node: Node) -> None:
         with suppress(SupersededError):
             await node.dismissed()
             while not self.stops_when_dismissed:
@@ -436,21 +434,21 @@ class SimNode:
 
     async def stop(self) -> None:
         """Stop the process as SIGTERM would, and wait for it to exit."""
-        if self._life is not None and self.running:
+        if self._process_task is not None and self.running:
             self._terminated.set()
-            await asyncio.wait([self._life])
+            await asyncio.wait([self._process_task])
         else:  # it could be waiting for its cluster forever
             await self.crash()
 
     async def crash(self) -> None:
         """Kill the process, if there is one, and lose everything that was not durable."""
-        if self._life is not None:
+        if self._process_task is not None:
             self._exit()
             await asyncio.sleep(0)
 
     def _exit(self) -> None:
         """Disconnect the process from all nodes, clients and its disk, and start tearing it down."""
-        node, life, self._life = self.node, self._life, None
+        node, life, self._process_task = self.node, self._process_task, None
         self._network.unplug()
         self._world.resume(self.id)  # a paused process can be killed
         node.sessions.instance = None
@@ -462,12 +460,12 @@ class SimNode:
                 node.parts.kill()
         disk, self.disk = self.disk, self.disk.crash()
         disk.files.fails = lambda _: None
-        dying = asyncio.create_task(_clear_up(node, life, work))
+        dying = asyncio.create_task(_tear_down(node, life, work))
         dying.add_done_callback(lambda _: disk.close())
         self._dying.add(dying)
         dying.add_done_callback(self._dying.discard)
 
-    async def cleared_up(self) -> None:
+    async def wait_torn_down(self) -> None:
         """Wait for the tasks of crashed processes to end.
 
         Those tasks cannot reach the disk or the network, so their calls time out.
@@ -485,7 +483,7 @@ class SimNode:
     def copy_to(self, host: str) -> SimNode:
         """Return a node on another host, not yet started, with a crash-consistent copy of this node's disk."""
         twin = copy.copy(self)
-        twin._life = twin._machine = None
+        twin._process_task = twin._machine = None
         twin.address = f"{host}:{PORT}"
         twin.disk = self.disk.copy(twin.address)
         self._twin = twin
@@ -509,7 +507,7 @@ class SimNode:
             self.disk.spoil_engine(replica.machine.engine, compacted=compacted)
 
 
-async def _clear_up(node: Node, life: asyncio.Task[None] | None, work: Sequence[asyncio.Future[Any]]) -> None:
+async def _tear_down(node: Node, life: asyncio.Task[None] | None, work: Sequence[asyncio.Future[Any]]) -> None:
     await cancel_all([life])
     await node.kill()
     await asyncio.wait(work)
@@ -521,5 +519,5 @@ async def end_all(nodes: Sequence[SimNode]) -> None:
         await node.forget_copy()
         await node.crash()
     for node in nodes:
-        await node.cleared_up()
+        await node.wait_torn_down()
         node.disk.close()

@@ -30,7 +30,7 @@ RETURN_SECONDS: Final = PROBATION_ROUNDS_MAX * ROUND_SECONDS + 2 * PROGRESS_SECO
 SETTLE_SECONDS: Final = 3.0
 TICK_SECONDS: Final = 0.1
 CUTS_MAX: Final = 6
-RESTARTS: Final = 0.3  # the probability that a trial restarts a node
+RESTART_PROBABILITY: Final = 0.3  # the probability that a trial restarts a node
 ROWS: Final = 16
 REFUSED: Final = "refused"
 TABLE: Final = "beside_cuts"
@@ -42,13 +42,13 @@ def cut_link(world: World, link: Link) -> Callable[[], None]:
     The seed chooses how: drop messages in both directions, drop them in one direction, or block the connections that
     one side opens.
     """
-    where, both = world.random.choice([(world.cut, True), (world.cut, False), (world.blocked, False)])
-    pairs: set[tuple[NodeId, NodeId]] = {link, (link.target, link.source)} if both else {link}
-    where.update(pairs)
-    return lambda: where.difference_update(pairs)
+    links, is_two_way = world.random.choice([(world.cut, True), (world.cut, False), (world.blocked, False)])
+    pairs: set[tuple[NodeId, NodeId]] = {link, (link.target, link.source)} if is_two_way else {link}
+    links.update(pairs)
+    return lambda: links.difference_update(pairs)
 
 
-async def unanswered_at(nodes: Sequence[SimNode]) -> dict[NodeId, str]:
+async def failures_at(nodes: Sequence[SimNode]) -> dict[NodeId, str]:
     """Run every kind of statement on all nodes concurrently. Returns the reason for each node that failed."""
     outcomes = await asyncio.gather(*(_try_everything(node) for node in nodes))
     return {node.id: outcome for node, outcome in zip(nodes, outcomes, strict=True) if outcome}
@@ -79,26 +79,26 @@ async def _try_everything(node: SimNode) -> str:
     return ""
 
 
-async def judge_cut(world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> list[str]:
+async def check_cut(world: World, nodes: Sequence[SimNode], voting: Collection[NodeId]) -> list[str]:
     """Return the violations after links were cut in a way that lets a majority of `voting` keep serving."""
     await asyncio.sleep(PROGRESS_SECONDS - ANSWER_SECONDS)
-    failed = await unanswered_at(nodes)
-    told = {node.id for node in nodes if node.id not in failed}
+    failed = await failures_at(nodes)
+    reachable = {node.id for node in nodes if node.id not in failed}
     for _ in nodes:  # ignore nodes that receive no messages: they count as down, so their clients may hang
-        told |= {node for node in failed if any(_hears(world, node, other) for other in told)}
-    slow = {node: why for node, why in failed.items() if why != REFUSED and node in told}
-    wrong = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
-    wrong += [f"node {node} is ready, though it does not serve" for node in failed if nodes[node - 1].serves]
+        reachable |= {node for node in failed if any(_hears(world, node, other) for other in reachable)}
+    slow = {node: why for node, why in failed.items() if why != REFUSED and node in reachable}
+    violations = [f"node {node} neither serves nor refuses: {why}" for node, why in slow.items()]
+    violations += [f"node {node} is ready, though it does not serve" for node in failed if nodes[node - 1].serves]
     if 2 * len(failed.keys() & voting) >= len(voting):
-        wrong.insert(0, f"no progress during a cut: {failed}")
+        violations.insert(0, f"no progress during a cut: {failed}")
     before = _roles(nodes)
     await asyncio.sleep(STEADY_SECONDS)
     if _roles(nodes) != before:
-        wrong.append("nodes begin or cease to serve, or the controller moves, while the same links stay cut")
-    return wrong
+        violations.append("nodes begin or cease to serve, or the controller moves, while the same links stay cut")
+    return violations
 
 
-async def all_come_back(nodes: Sequence[SimNode], is_back: Callable[[SimNode], bool]) -> bool:
+async def wait_all_recovered(nodes: Sequence[SimNode], is_back: Callable[[SimNode], bool]) -> bool:
     """Wait until `is_back` is true for all nodes, and return whether that happened in time.
 
     The timeout covers the longest period for which a cluster distrusts a link or node that has recovered.
@@ -139,7 +139,7 @@ class CutTrials:
             await self._trial()
 
     async def _all_serve(self) -> bool:
-        if not await all_come_back(self._nodes, lambda node: node.serves):
+        if not await wait_all_recovered(self._nodes, lambda node: node.serves):
             self.violations.append("a node is not let back after its links have healed")
             return False
         return True
@@ -149,20 +149,20 @@ class CutTrials:
         self.count += 1
         heals = [cut_link(world, link) for link in links]
         what = f"lost {sorted(map(tuple, world.cut))}, blocked {sorted(map(tuple, world.blocked))}"
-        if links and world.random.random() < RESTARTS:
+        if links and world.random.random() < RESTART_PROBABILITY:
             node = self._nodes[world.random.choice(links[0]) - 1]
             what += f", node {node.id} restarts"
             await node.crash()
             node.start()
-        self.violations += [f"{wrong} ({what})" for wrong in await judge_cut(world, self._nodes, self._voting)]
+        self.violations += [f"{wrong} ({what})" for wrong in await check_cut(world, self._nodes, self._voting)]
         for heal in heals:
             heal()
 
     def _choose(self) -> list[Link]:
-        choice = self._world.random
+        rng = self._world.random
         links: list[Link] = []
-        for _ in range(choice.randint(1, CUTS_MAX)):
-            link = Link(*choice.sample([node.id for node in self._nodes], 2))
+        for _ in range(rng.randint(1, CUTS_MAX)):
+            link = Link(*rng.sample([node.id for node in self._nodes], 2))
             if self._leaves_a_majority([*links, link]):
                 links.append(link)
         return links
@@ -177,11 +177,11 @@ class CutTrials:
         hosts = [node.host for node in self._nodes if node.host is not None]
         groups = {replica.group.members.voters for host in hosts for replica in host.live if replica.group.is_leader}
 
-        def can_serve(some: Sequence[NodeId]) -> bool:
-            near = set(some)
+        def can_serve(majority: Sequence[NodeId]) -> bool:
+            reachable = set(majority)
             for _ in self._nodes:
-                near |= {node.id for node in self._nodes if any({node.id, one} not in apart for one in near)}
-            led = (set(some) & set(voters) and 2 * len(near & set(voters)) > len(voters) for voters in groups)
-            return all(led) and all({*pair} not in apart for pair in combinations(some, 2))
+                reachable |= {node.id for node in self._nodes if any({node.id, one} not in apart for one in reachable)}
+            led = (set(majority) & set(voters) and 2 * len(reachable & set(voters)) > len(voters) for voters in groups)
+            return all(led) and all({*pair} not in apart for pair in combinations(majority, 2))
 
         return any(map(can_serve, combinations(sorted(self._voting), len(self._voting) // 2 + 1)))

@@ -22,27 +22,27 @@ FAILING_SHARE = 0.2
 
 async def flaky_disk(world: World, node: SimNode, seconds: float) -> None:
     """Fail a fraction of some kinds of file operation, so that multi-step procedures abort partway."""
-    chance = world.random
-    kinds, code = chance.sample(get_args(Operation), 2), chance.choice((errno.ENOSPC, errno.EIO))
+    rng = world.random
+    kinds, code = rng.sample(get_args(Operation), 2), rng.choice((errno.ENOSPC, errno.EIO))
     if node.id not in world.failing:
-        world.failing[node.id] = lambda kind: code if kind in kinds and chance.random() < FAILING_SHARE else None
+        world.failing[node.id] = lambda kind: code if kind in kinds and rng.random() < FAILING_SHARE else None
         await asyncio.sleep(WAIT_SECONDS + seconds)
         del world.failing[node.id]
 
 
-async def crash_amid_step(world: World, node: SimNode, seconds: float) -> None:
+async def crash_mid_operation(world: World, node: SimNode, seconds: float) -> None:
     """Cut the power between two directory operations. Other crashes occur only between blocking calls."""
-    gone = asyncio.Event()
+    power_off = asyncio.Event()
 
     def fails(kind: Operation) -> int | None:
         if kind not in ("grow", "overwrite", "sync") and world.random.random() < FAILING_SHARE:
-            gone.set()
-        return errno.EIO if gone.is_set() else None
+            power_off.set()
+        return errno.EIO if power_off.is_set() else None
 
     if node.running and node.id not in world.failing:
         world.failing[node.id] = fails
-        asyncio.get_running_loop().call_later(WAIT_SECONDS + seconds, gone.set)
-        await gone.wait()
+        asyncio.get_running_loop().call_later(WAIT_SECONDS + seconds, power_off.set)
+        await power_off.wait()
         await node.crash()
         del world.failing[node.id]
         await asyncio.sleep(seconds)
@@ -56,18 +56,18 @@ async def bit_rot(world: World, node: SimNode, _seconds: float) -> None:
     from, so it must also regenerate some of those files if both copies are corrupt, and salvage a corrupt log header or
     catalog.
     """
-    host, chance = node.host, world.random
+    host, rng = node.host, world.random
     if host is None or not host.replicas or not node.serves or node.id in world.failing.keys() | world.broken:
         return
-    directory, shard = node.disk.directory, chance.choice(host.replicas).id
-    damage = chance.choice(("file", "both", "log", "catalog")) if directory.identity.members == (node.id,) else "file"
+    directory, shard = node.disk.directory, rng.choice(host.replicas).id
+    damage = rng.choice(("file", "both", "log", "catalog")) if directory.identity.members == (node.id,) else "file"
     if damage == "log":
         node.disk.spoil_log(shard, header=True)
     elif damage == "catalog":
         node.spoil(META_SHARD, log=False, compacted=False)
     else:
-        folder = chance.choice((directory.path / "cluster", directory.shard(shard).path))
-        path = chance.choice(matching(directory.files, folder, "*.toml"))
+        folder = rng.choice((directory.path / "cluster", directory.shard(shard).path))
+        path = rng.choice(matching(directory.files, folder, "*.toml"))
         copy = path.with_suffix(".toml.copy")
         if directory.files.exists(copy) and directory.files.read(copy) == directory.files.read(path):
             for one in (path, copy) if damage == "both" and path.stem in ("cluster", "metadata") else (path,):

@@ -210,7 +210,7 @@ class SimRocksDisk(SimDisk):
         shutil.copytree(self.directory.path, copy.directory.path, dirs_exist_ok=True)
         for inode in sorted(copy.files.inodes() & self._contents.keys()):
             copy._contents[inode] = copy._new_content()
-            _copy_at_one_moment(self._contents[inode], copy._contents[inode])
+            _copy_consistently(self._contents[inode], copy._contents[inode])
         return copy
 
     def spoil_engine(self, engine: Engine, *, compacted: bool) -> None:
@@ -286,7 +286,7 @@ def scrub(checks: Iterable[Check]) -> None:
                 pass
 
 
-def _copy_at_one_moment(folder: Path, copy: Path) -> None:
+def _copy_consistently(folder: Path, copy: Path) -> None:
     """Copy the files of a running RocksDB, retrying if its threads change them during the copy."""
 
     def sizes() -> dict[Path, int]:

@@ -36,10 +36,10 @@ _FIELD: Final = struct.Struct("!IHIhih")
 class Driver(asyncio.Transport):
     """One client's connection. Workloads use it like a session."""
 
-    def __init__(self, connection: Connection, chance: Random) -> None:
+    def __init__(self, connection: Connection, rng: Random) -> None:
         super().__init__({"peername": ("127.0.0.1", 0)})
         self._connection = connection
-        self._chance = chance
+        self._chance = rng
         self._received = asyncio.StreamReader()
         self._closing = False
         self._names: dict[str, bytes] = {}

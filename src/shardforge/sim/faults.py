@@ -32,19 +32,19 @@ from shardforge.sim.clock_jumps import ClockJumps
 from shardforge.sim.clones import Clones
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode, end_all
 from shardforge.sim.cuts import cut_link
-from shardforge.sim.disk_faults import bit_rot, crash_amid_step, flaky_disk
+from shardforge.sim.disk_faults import bit_rot, crash_mid_operation, flaky_disk
 from shardforge.sim.files import Operation
 from shardforge.sim.loader_crash import crash_loader
 from shardforge.sim.rollbacks import roll_back
 from shardforge.sim.world import Weather, World
 from shardforge.storage.memory import MemoryEngine
 
-AT_A_TIME = 2
+CONCURRENT_FAULTS = 2
 SHARDS_MAX = 9
 COMMAND_SECONDS = 5.0
-MOVES_AWAY = 0.5
+RELOCATE_PROBABILITY = 0.5
 """The probability that a move relocates a replica instead of transferring leadership."""
-AT_A_BUCKET = 0.7
+BUCKET_SPLIT_PROBABILITY = 0.7
 """The probability of splitting a shard at a bucket boundary, possibly with an empty side, instead of evenly."""
 PAUSE_SECONDS = (0.2, 2.0)
 FAULT_SECONDS = (0.1, 2.5)
@@ -90,18 +90,18 @@ class Faults:
     async def run(self, seconds: float) -> None:
         """Inject faults for some time, then heal."""
         end = asyncio.get_running_loop().time() + seconds
-        await asyncio.gather(*(self._inject_until(end) for _ in range(AT_A_TIME)))
+        await asyncio.gather(*(self._inject_until(end) for _ in range(CONCURRENT_FAULTS)))
         await self.heal()
         await self._rotate_for(ROTATION_SECONDS_MAX)
 
-    async def _inject_until(self, end: float) -> None:
-        loop, choice = asyncio.get_running_loop(), self._world.random
-        while self._kinds and loop.time() < end:
-            await asyncio.sleep(choice.uniform(*PAUSE_SECONDS))
-            inject = choice.choice(self._kinds)
+    async def _inject_until(self, deadline: float) -> None:
+        loop, rng = asyncio.get_running_loop(), self._world.random
+        while self._kinds and loop.time() < deadline:
+            await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
+            inject = rng.choice(self._kinds)
             self.injected += 1
-            await inject(self, choice.choice(self._nodes), choice.uniform(*FAULT_SECONDS))
-        await asyncio.sleep(max(0.0, end - loop.time()))
+            await inject(self, rng.choice(self._nodes), rng.uniform(*FAULT_SECONDS))
+        await asyncio.sleep(max(0.0, deadline - loop.time()))
 
     async def heal(self) -> None:
         """Heal all faults."""
@@ -184,8 +184,8 @@ class Faults:
 
     async def sickness(self, node: SimNode, seconds: float) -> None:
         """Degrade a node with one of the `AILMENTS`, sometimes for long enough that the cluster marks it as sick."""
-        choice = self._world.random
-        await choice.choice(list(AILMENTS.values()))(self._world, node, EXILE_SECONDS + seconds, choice.random())
+        rng = self._world.random
+        await rng.choice(list(AILMENTS.values()))(self._world, node, EXILE_SECONDS + seconds, rng.random())
 
     async def distance(self, _node: SimNode, seconds: float) -> None:
         """Add latency between all nodes, for long enough that they lengthen their leases."""
@@ -214,7 +214,7 @@ class Faults:
         world, host, files = self._world, node.host, node.disk.files
         if host is None or node.id in world.failing.keys() | world.broken:
             return
-        ended = {replica for replica in host.replicas if replica.failure is not None}
+        already_failed = {replica for replica in host.replicas if replica.failure is not None}
         is_greedy = world.random.random() < 0.5
 
         def fails(kind: Operation) -> int | None:
@@ -226,7 +226,7 @@ class Faults:
         files.fill(None)
         del world.failing[node.id]
         if node.host is host:
-            stopped = [r.failure for r in host.replicas if "No space" in str(r.failure) and r not in ended]
+            stopped = [r.failure for r in host.replicas if "No space" in str(r.failure) and r not in already_failed]
             self.mistakes += [f"node {node.id}: a full disk ended a replica: {failure}" for failure in stopped]
 
     async def damage(self, node: SimNode, seconds: float) -> None:
@@ -234,43 +234,43 @@ class Faults:
 
         Sometimes crash the node, so that startup finds it.
         """
-        whole = [shard for shard in self._whole_shards() if node.host is not None and node.host.find(shard)]
-        if not whole:
+        healthy = [shard for shard in self._healthy_shards() if node.host is not None and node.host.find(shard)]
+        if not healthy:
             return
         self.damages += 1
-        shard, choice = self._world.random.choice(whole), self._world.random.random
-        node.spoil(shard, log=choice() < IN_THE_LOG, compacted=choice() < FOUND_BY_A_COMPACTION)
+        shard, draw = self._world.random.choice(healthy), self._world.random.random
+        node.spoil(shard, log=draw() < IN_THE_LOG, compacted=draw() < FOUND_BY_A_COMPACTION)
         if self._world.random.random() < FOUND_BY_A_START:
             await self.crash(node, seconds)
 
-    def _whole_shards(self) -> list[ShardId]:
+    def _healthy_shards(self) -> list[ShardId]:
         """Return the shards that have all their replicas, none of them corrupt."""
         hosts = [node.host for node in self._nodes if node.host is not None]
         if len(hosts) < len(self._nodes) or self.clones.under_way or self._is_replacing:
             return []
         replicas = [replica for host in hosts for replica in host.replicas]
         flawed = {shard for host in hosts for shard in host.damaged()}
-        flawed |= {replica.id for replica in replicas if not _is_whole(replica)}
+        flawed |= {replica.id for replica in replicas if not _is_fully_replicated(replica)}
         counts = Counter(replica.id for replica in replicas)  # a member of a new shard may not have its replica yet
         return sorted(shard for shard, count in counts.items() if count >= FACTOR and shard not in flawed)
 
     async def clone(self, node: SimNode, seconds: float) -> None:
         """Start a copy of a node's disk elsewhere. Skipped if a replica is corrupt, because that could lose commits."""
-        if self._is_all_sound() and not self._is_replacing and not self._key_goal:
+        if self._is_all_healthy() and not self._is_replacing and not self._key_goal:
             await self.clones.clone(node, seconds)
 
     async def rollback(self, node: SimNode, seconds: float) -> None:
         """Roll a node's disk back to a snapshot. The preconditions are the same as for `clone`."""
         is_busy = self._is_replacing or self._key_goal or self.clones.under_way
-        if self._is_all_sound() and node.key.required and not is_busy:
+        if self._is_all_healthy() and node.key.required and not is_busy:
             self.clones.under_way = True
             self.mistakes += await roll_back(self._world, self._nodes, node, seconds)
             self.clones.under_way = False
 
-    def _is_all_sound(self) -> bool:
+    def _is_all_healthy(self) -> bool:
         hosts = [one.host for one in self._nodes if one.host is not None]
         replicas = [replica for host in hosts for replica in host.replicas]
-        sound = all(_is_sound(one) and len(one.group.members.voters) >= FACTOR for one in replicas)
+        sound = all(_is_healthy(one) and len(one.group.members.voters) >= FACTOR for one in replicas)
         return sound and len(hosts) == len(self._nodes) and not any(host.lost for host in hosts)
 
     async def clock(self, node: SimNode, seconds: float) -> None:
@@ -297,8 +297,8 @@ class Faults:
             self._world.random.shuffle(shards)
             for shard in shards:
                 bucket = self._world.random.randrange(1, BUCKETS)
-                at = bucket_boundary(bucket) if self._world.random.random() < AT_A_BUCKET else b""
-                sqlstate = await _failure_of(node.ask(SPLIT, (shard, at), COMMAND_SECONDS))
+                at = bucket_boundary(bucket) if self._world.random.random() < BUCKET_SPLIT_PROBABILITY else b""
+                sqlstate = await _sqlstate_of(node.ask(SPLIT, (shard, at), COMMAND_SECONDS))
                 self.splits += not sqlstate
                 if sqlstate != "22023":  # the shard has one key, or the key is in another shard
                     return
@@ -308,35 +308,35 @@ class Faults:
         for node in self._nodes:
             # The last data shard has no following neighbour to merge with, and neither does the meta shard after it.
             if node.controller is not None and (shards := node.controller.splitting.shards[:-2]):
-                sqlstate = await _failure_of(node.ask(MERGE, self._world.random.choice(shards), COMMAND_SECONDS))
+                sqlstate = await _sqlstate_of(node.ask(MERGE, self._world.random.choice(shards), COMMAND_SECONDS))
                 self.merges += not sqlstate
                 return
 
     async def move(self, _node: SimNode, seconds: float) -> None:
         """Transfer a shard's leadership temporarily, or move one of its replicas. Both must work during faults."""
-        choice = self._world.random
+        rng = self._world.random
         for node in self._nodes:
             controller = node.controller
             if controller is None:
                 continue
             known = [shard for shard in controller.shards() if shard.leader is not None]
-            shard = choice.choice([one for one in known if one.descriptor.id != META_SHARD] or [None])
+            shard = rng.choice([one for one in known if one.descriptor.id != META_SHARD] or [None])
             if shard is None or shard.leader is None:
                 continue
             voters = [NodeId(voter) for voter in shard.members.voters]
             others = [voter for voter in voters if voter != shard.leader]
-            strangers = [other.id for other in self._nodes if other.id not in voters]
+            non_voters = [other.id for other in self._nodes if other.id not in voters]
             now = node.clock.monotonic_ns() / 1e9
-            if strangers and choice.random() < MOVES_AWAY:
-                target = choice.choice(strangers)
-                controller.history.begin([Move(shard.descriptor.id, choice.choice(voters), target)], now)
+            if non_voters and rng.random() < RELOCATE_PROBABILITY:
+                target = rng.choice(non_voters)
+                controller.history.begin([Move(shard.descriptor.id, rng.choice(voters), target)], now)
             elif others:
-                there = Transfer(shard.descriptor.id, shard.leader, choice.choice(others))
+                transfer = Transfer(shard.descriptor.id, shard.leader, rng.choice(others))
                 controller.history.hand_over(shard.descriptor.id, now)
-                controller.moves.hand_over(there)
+                controller.moves.hand_over(transfer)
                 await asyncio.sleep(seconds)
                 if node.controller is controller:
-                    back = Transfer(there.shard, there.target, there.source)
+                    back = Transfer(transfer.shard, transfer.target, transfer.source)
                     controller.moves.hand_over(back)
             self.moves += 1
             await asyncio.sleep(seconds)
@@ -349,16 +349,16 @@ class Faults:
         others = [other for other in self._nodes if other is not node]
         cuts = self._cut_off(node)
         self._world.avoided.add(node.id)  # otherwise all clients would soon block on it, and no log would grow
-        await _until(lambda: not cuts <= self._world.cut or _left_behind(node, others), LAG_SECONDS_MAX)
+        await _until(lambda: not cuts <= self._world.cut or _needs_snapshot(node, others), LAG_SECONDS_MAX)
         self._world.cut -= cuts
         self._world.avoided.discard(node.id)
         before = _received_bytes(node)
-        await _until(lambda: _receives(node) and _received_bytes(node) > before, TRANSFER_SECONDS_MAX)
-        if _receives(node):
+        await _until(lambda: _is_receiving_snapshot(node) and _received_bytes(node) > before, TRANSFER_SECONDS_MAX)
+        if _is_receiving_snapshot(node):
             self.interruptions += 1
             senders = [other for other in others if other.host and any(r.led_term for r in other.host.replicas)]
-            befalls = self._world.random.choice((self.crash, self.pause, self.partition_off))
-            await befalls(self._world.random.choice([node, *senders]), seconds)
+            inject = self._world.random.choice((self.crash, self.pause, self.partition_off))
+            await inject(self._world.random.choice([node, *senders]), seconds)
 
     async def restart(self, node: SimNode, seconds: float) -> None:
         """Stop a node as SIGTERM would, and start it again."""
@@ -369,15 +369,15 @@ class Faults:
     async def reload(self, node: SimNode, _seconds: float) -> None:
         """Change a node's configuration, and check that a reload applies it."""
         if node.running:
-            wanted = node.config.sql.max_connections + 1
-            node.config = replace(node.config, sql=replace(node.config.sql, max_connections=wanted))
+            new_limit = node.config.sql.max_connections + 1
+            node.config = replace(node.config, sql=replace(node.config.sql, max_connections=new_limit))
             await node.node.reload()
-            if node.node.live.now.sql.max_connections != wanted:
+            if node.node.live.now.sql.max_connections != new_limit:
                 self.mistakes.append(f"node {node.id} has not reloaded its configuration")
 
     async def replacement(self, old: SimNode, seconds: float) -> None:
         """Add a machine. If enough nodes remain, an old one then leaves, or crashes and is decommissioned."""
-        nodes, choice = self._nodes, self._world.random
+        nodes, rng = self._nodes, self._world.random
         is_busy = self._is_replacing or self.clones.under_way or self._key_goal
         if is_busy or self._world.machines or old.node.config.cluster.observer:
             return
@@ -389,11 +389,11 @@ class Faults:
         nodes.append(new)
         await asyncio.sleep(seconds)
         if len(nodes) > FACTOR:
-            if is_lost := choice.random() < 0.5 and self._is_all_sound():
+            if is_lost := rng.random() < 0.5 and self._is_all_healthy():
                 old.has_left = True
                 await old.crash()
-            while not any(_controls_without(node, old) for node in nodes):
-                await _failure_of(choice.choice(nodes).ask(DECOMMISSION if is_lost else LEAVE, old.id))
+            while not any(_has_removed(node, old) for node in nodes):
+                await _sqlstate_of(rng.choice(nodes).ask(DECOMMISSION if is_lost else LEAVE, old.id))
                 await asyncio.sleep(PAUSE_SECONDS[1])
             await _until(lambda: old.has_left, inf)
             nodes.remove(old)
@@ -449,7 +449,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "full-disk": Faults.full_disk,
     "workers": Faults.workers,
     "flaky-disk": lambda faults, node, seconds: flaky_disk(faults._world, node, seconds),
-    "torn-step": lambda faults, node, seconds: crash_amid_step(faults._world, node, seconds),
+    "torn-step": lambda faults, node, seconds: crash_mid_operation(faults._world, node, seconds),
     "bit-rot": lambda faults, node, seconds: bit_rot(faults._world, node, seconds),
     "loader": lambda faults, _node, seconds: crash_loader(faults._world, faults._nodes, seconds),
     "damage": Faults.damage,
@@ -474,7 +474,7 @@ DISASTERS = {"rollback": Faults.rollback}
 """Faults that violate an assumption of Raft. They are injected only if named explicitly, never by the search."""
 
 
-async def _failure_of(command: Awaitable[Any]) -> str:
+async def _sqlstate_of(command: Awaitable[Any]) -> str:
     """Return the SQLSTATE with which a command fails, or "" if it succeeds."""
     try:
         await command
@@ -483,30 +483,30 @@ async def _failure_of(command: Awaitable[Any]) -> str:
     return ""
 
 
-def _controls_without(node: SimNode, other: SimNode) -> bool:
+def _has_removed(node: SimNode, other: SimNode) -> bool:
     members = [] if node.controller is None else [member.id for member in present(node.controller.members)]
     return bool(members) and other.id not in members
 
 
-def _is_whole(replica: Replica) -> bool:
+def _is_fully_replicated(replica: Replica) -> bool:
     """Whether a replica is healthy and its group has the full number of voters."""
     members = replica.group.members
-    return _is_sound(replica) and len(members.voters) == FACTOR and not members.voters_outgoing
+    return _is_healthy(replica) and len(members.voters) == FACTOR and not members.voters_outgoing
 
 
-def _is_sound(replica: Replica) -> bool:
+def _is_healthy(replica: Replica) -> bool:
     spoiled = isinstance(replica.machine.engine, MemoryEngine) and replica.machine.engine.spoiled
     return replica.failure is None and replica.damage is None and not spoiled
 
 
-async def _until(holds: Callable[[], bool], seconds: float) -> None:
+async def _until(condition: Callable[[], bool], seconds: float) -> None:
     loop = asyncio.get_running_loop()
-    end = loop.time() + seconds
-    while loop.time() < end and not holds():  # noqa: ASYNC110 - polls several nodes from outside
+    deadline = loop.time() + seconds
+    while loop.time() < deadline and not condition():  # noqa: ASYNC110 - polls several nodes from outside
         await asyncio.sleep(TICK_SECONDS)
 
 
-def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:
+def _needs_snapshot(node: SimNode, others: Sequence[SimNode]) -> bool:
     """Whether a leader has truncated its log past the end of the node's log for that shard."""
     if node.host is None:
         return False
@@ -514,13 +514,13 @@ def _left_behind(node: SimNode, others: Sequence[SimNode]) -> bool:
         replica for other in others if other.host is not None for replica in other.host.replicas if replica.led_term
     ]
     for leader in leaders:
-        own = node.host.find(leader.id)
-        if own is not None and own.group.last_index + 1 < leader.group.first_index:
+        local = node.host.find(leader.id)
+        if local is not None and local.group.last_index + 1 < leader.group.first_index:
             return True
     return False
 
 
-def _receives(node: SimNode) -> bool:
+def _is_receiving_snapshot(node: SimNode) -> bool:
     return node.host is not None and node.host.snapshots.receiving > 0
 
 

@@ -25,7 +25,7 @@ from shardforge.storage.files import Measure, Status
 DISK_BYTES: Final = 1 << 30
 SECTOR_BYTES: Final = 64
 """A sector is written atomically. It is small enough that a single log entry can be torn."""
-LOSES_ALL: Final = 0.5
+LOSE_ALL_PROBABILITY: Final = 0.5
 """The fraction of crashes that lose all unsynced data."""
 
 Operation = Literal["grow", "overwrite", "sync", "create", "rename", "remove", "sync_folder"]
@@ -93,27 +93,27 @@ class SimFiles:
         """Return a new file system with what would survive on this one if the power failed now."""
         found = SimFiles(name, self.random)
         found._numbers = self._numbers
-        found._root = self._folder_left(self._root, loses_all=self.random.random() < LOSES_ALL)
+        found._root = self._surviving_folder(self._root, loses_all=self.random.random() < LOSE_ALL_PROBABILITY)
         found._count_used()
         return found
 
-    def _folder_left(self, folder: _Folder, *, loses_all: bool) -> _Folder:
-        moments, left = [*folder.earlier, folder.names], _Folder(folder.inode)
-        for name, node in (moments[0] if loses_all else self.random.choice(moments)).items():
+    def _surviving_folder(self, folder: _Folder, *, loses_all: bool) -> _Folder:
+        versions, survivor = [*folder.earlier, folder.names], _Folder(folder.inode)
+        for name, node in (versions[0] if loses_all else self.random.choice(versions)).items():
             if isinstance(node, _Folder):
-                left.names[name] = self._folder_left(node, loses_all=loses_all)
+                survivor.names[name] = self._surviving_folder(node, loses_all=loses_all)
             else:
                 data = node.synced.copy() if loses_all else self._torn(node)
-                left.names[name] = _File(
+                survivor.names[name] = _File(
                     node.inode, data, data.copy(), [], node.allocated, min(len(data), node.written_to)
                 )
-        return left
+        return survivor
 
     def _torn(self, file: _File) -> bytearray:
-        data, whole = file.synced.copy(), self.random.randint(0, len(file.unsynced))
-        for write in file.unsynced[:whole]:
+        data, intact_count = file.synced.copy(), self.random.randint(0, len(file.unsynced))
+        for write in file.unsynced[:intact_count]:
             _apply(data, *write)
-        for offset, written in file.unsynced[whole : self.random.randint(whole, len(file.unsynced))]:
+        for offset, written in file.unsynced[intact_count : self.random.randint(intact_count, len(file.unsynced))]:
             for at in range(-(offset % SECTOR_BYTES), len(written or b""), SECTOR_BYTES):
                 if written and self.random.getrandbits(1):
                     _apply(data, offset + max(at, 0), written[max(at, 0) : at + SECTOR_BYTES])
@@ -200,10 +200,10 @@ class SimFiles:
         return self._open[descriptor]
 
     def _allocate(self, file: _File, size: int) -> None:
-        if (more := size - file.allocated) > 0:
-            if self._used + more > self._capacity:
+        if (growth := size - file.allocated) > 0:
+            if self._used + growth > self._capacity:
                 raise _error(errno.ENOSPC)
-            self._used, file.allocated = self._used + more, size
+            self._used, file.allocated = self._used + growth, size
 
     def _count_used(self) -> None:
         self._used = sum({node.inode: node.allocated for node in self._root.walk() if isinstance(node, _File)}.values())
@@ -227,15 +227,15 @@ class SimFiles:
     def rename(self, source: Path, target: Path) -> None:
         """Rename a file or directory. The rename is crash-atomic only within one directory."""
         node, replaced = self._node(source), self._find(target)
-        here, there = self._folder(source.parent), self._folder(target.parent)
+        source_folder, target_folder = self._folder(source.parent), self._folder(target.parent)
         if isinstance(replaced, _Folder) and replaced.names:
             raise _error(errno.ENOTEMPTY, target)
         self.check("rename")
-        if here is there:
-            here.change({source.name: None, target.name: node})
+        if source_folder is target_folder:
+            source_folder.change({source.name: None, target.name: node})
         else:
-            here.change({source.name: None})
-            there.change({target.name: node})
+            source_folder.change({source.name: None})
+            target_folder.change({target.name: node})
         if replaced is not None:
             self._count_used()
 

@@ -20,7 +20,7 @@ from shardforge.sim.network import Parcel
 from shardforge.sim.world import World
 
 WAIT_SECONDS = 3.0
-AT_THIS_MESSAGE = 0.5
+CRASH_PROBABILITY = 0.5
 
 
 async def crash_loader(world: World, nodes: Sequence[SimNode], seconds: float) -> None:
@@ -36,7 +36,7 @@ async def crash_loader(world: World, nodes: Sequence[SimNode], seconds: float) -
         if isinstance(call, Order) and isinstance(call.command, PrepareFile | Ingest):
             loaders.add(parcel.sender)
         is_committing = isinstance(call, Decide | OnePhaseCommit | Finish) and parcel.sender in loaders
-        if is_committing and world.random.random() < AT_THIS_MESSAGE:
+        if is_committing and world.random.random() < CRASH_PROBABILITY:
             settle(victim, parcel.sender)
 
     world.watchers.append(watch)

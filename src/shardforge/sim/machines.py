@@ -43,22 +43,22 @@ class SimMachine:
         """The number of reads through this machine's mirrors."""
         self._pages = [memoryview(bytearray(PAGE_BYTES)) for _ in range(processes)]
 
-    def mirroring(self, place: int, name: int, disk: SimDisk, host: Host) -> Mirroring:
-        """Attach a starting process to its shared memory page, whose index is `place`.
+    def mirroring(self, index: int, name: int, disk: SimDisk, host: Host) -> Mirroring:
+        """Attach a starting process to its shared memory page, whose index is `index`.
 
         The process opens a mirror on its second read of a shard.
         """
         self.hosts[host.node] = host
-        machine = Machine(host.node, MachineMemory(self._pages, place), name)
+        machine = Machine(host.node, MachineMemory(self._pages, index), name)
         opener = disk.open_mirror if isinstance(disk, SimRocksDisk) else self._open
         return Mirroring(machine, opener, MIRRORS_BYTES, misses=1)
 
     @contextmanager
-    def crashing(self, place: int) -> Iterator[None]:
+    def crashing(self, index: int) -> Iterator[None]:
         """Preserve a killed process's page, undoing any changes that the simulator's teardown makes to it."""
-        page = bytes(self._pages[place])
+        page = bytes(self._pages[index])
         yield
-        self._pages[place][:] = page
+        self._pages[index][:] = page
 
     def _open(self, owner: NodeId, shard: ShardId, _name: str) -> MemoryMirror:
         replica = self.hosts[owner].find(shard)

@@ -102,11 +102,11 @@ class SimNetwork(Endpoint):
         self._address = address
         self._world = world
         self._on_key = on_key
-        self._known: dict[NodeId, str] = {}
+        self._addresses: dict[NodeId, str] = {}
         self._sent = 0
         self._asked: dict[tuple[NodeId, int], bytes] = {}
         """The calls received in frames, kept to build the parcels for their responses."""
-        self._answering: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
+        self._pending_responses: dict[int, tuple[asyncio.Future[bytes], _Call]] = {}
         """The pending responses to other nodes, in the order of their calls."""
         self._calls = 0
         self._answers: Counter[NodeId] = Counter()
@@ -135,35 +135,35 @@ class SimNetwork(Endpoint):
             self._closed = True
             del self._world.networks[self._address]
             for other in self._world.networks.values():
-                if self._speaks_with(other):
+                if self._can_handshake(other):
                     asyncio.get_running_loop().call_later(self._world.delay(), other._lost, self.node)
-            for node in sorted(self._known):
+            for node in sorted(self._addresses):
                 self._break(node)
-        answering, self._answering = self._answering, {}
+        answering, self._pending_responses = self._pending_responses, {}
         for answer, call in answering.values():
             answer.cancel()
-            self._miss(call, self.node, call.asker.node)
+            self._lose_call(call, self.node, call.asker.node)
 
     @property
     def nodes(self) -> list[NodeId]:
         """The other nodes whose addresses are known."""
-        return list(self._known)
+        return list(self._addresses)
 
     def set_address(self, node: NodeId, address: str, *, unless_connected: bool = False) -> None:
         """Record a node's address."""
         if not (unless_connected and self.is_clear(node)):
-            self._known[node] = address
+            self._addresses[node] = address
 
     def forget(self, node: NodeId) -> None:
         """Forget a node's address."""
-        self._known.pop(node, None)
+        self._addresses.pop(node, None)
 
     def _process_of(self, node: NodeId) -> SimNetwork | None:
         """Return the running process that this one reaches under a node id, or None."""
-        other = self._world.networks.get(self._known.get(node, ""))
+        other = self._world.networks.get(self._addresses.get(node, ""))
         return other if other is not None and other.node == node else None
 
-    def _speaks_with(self, other: SimNetwork) -> bool:
+    def _can_handshake(self, other: SimNetwork) -> bool:
         """Whether a handshake between the two members would succeed.
 
         As a side effect, each learns the other's claim: the fencing number that decides which process owns a node id.
@@ -193,9 +193,9 @@ class SimNetwork(Endpoint):
 
     def is_clear(self, node: NodeId) -> bool:
         """Whether each side can connect to the other. A cut link fails silently, so it is not detected here."""
-        other, ways = self._process_of(node), ((self.node, node), (node, self.node))
-        known = other is not None and other._process_of(self.node) is self and self._speaks_with(other)
-        return known and self._world.blocked.isdisjoint(ways)
+        other, directions = self._process_of(node), ((self.node, node), (node, self.node))
+        known = other is not None and other._process_of(self.node) is self and self._can_handshake(other)
+        return known and self._world.blocked.isdisjoint(directions)
 
     def _lost(self, node: NodeId) -> None:
         if not self._closed and (node, self.node) not in self._world.cut | self._world.blocked:
@@ -210,22 +210,22 @@ class SimNetwork(Endpoint):
     def send(self, node: NodeId, frame: bytes) -> None:
         """Send a frame, possibly twice, without the items that a test scenario intercepts."""
         world, loop = self._world, asyncio.get_running_loop()
-        if self._closed or node not in self._known:
+        if self._closed or node not in self._addresses:
             return
         self._sent += 1
-        whole = wire.decode_frame(frame)
-        rest = wire.Frame(
-            whole.number,
-            whole.raft if whole.raft and self._passes(self._raft_parcel(node, whole.raft)) else (),
-            [one for one in whole.calls if self._passes(self._call_parcel(node, one))],
-            [one for one in whole.answers if self._passes(self._answer_parcel(node, one))],
+        decoded = wire.decode_frame(frame)
+        delivered = wire.Frame(
+            decoded.number,
+            decoded.raft if decoded.raft and self._passes(self._raft_parcel(node, decoded.raft)) else (),
+            [one for one in decoded.calls if self._passes(self._call_parcel(node, one))],
+            [one for one in decoded.answers if self._passes(self._answer_parcel(node, one))],
         )
-        late_seconds = self._lateness() if rest.calls or rest.answers else 0.0
+        late_seconds = self._extra_delay() if delivered.calls or delivered.answers else 0.0
         if late_seconds:
             self._break_after(world.delay(), node)
         twice = world.weather.duplicates and world.random.random() < world.weather.duplicates
         for _ in range(2 if twice else 1):
-            loop.call_later(late_seconds + world.transit(self.node, node), self._deliver, node, rest)
+            loop.call_later(late_seconds + world.transit(self.node, node), self._deliver, node, delivered)
 
     def _raft_parcel(self, node: NodeId, raft: Sequence[wire.Addressed]) -> Parcel:
         deliver = partial(self._deliver, node, wire.Frame(0, raft))
@@ -259,10 +259,10 @@ class SimNetwork(Endpoint):
             transit = self._world.transit(self.node, parcel.sender if parcel.is_answer else parcel.to)
             asyncio.get_running_loop().call_later(late_seconds + transit, parcel.deliver)
 
-    def _lateness(self) -> float:
+    def _extra_delay(self) -> float:
         """Return the extra delay of a message that arrives after its connection has broken. Usually 0."""
-        chance, share = self._world.random, self._world.weather.late
-        return chance.uniform(0, chance.choice(LATE_SECONDS_MAX)) if share and chance.random() < share else 0.0
+        rng, share = self._world.random, self._world.weather.late
+        return rng.uniform(0, rng.choice(LATE_SECONDS_MAX)) if share and rng.random() < share else 0.0
 
     def _deliver(self, node: NodeId, frame: wire.Frame[Any, Any]) -> None:
         to, blocked = self._process_of(node), (self.node, node) in self._world.blocked
@@ -270,7 +270,7 @@ class SimNetwork(Endpoint):
             to._when_awake(partial(to._receive_from, self, frame))
         elif frame.calls or frame.answers:
             silent = blocked or (self.node, node) in self._world.cut or self._is_apart(to)
-            self._break_after(self._noticed_after(silent=silent), node)
+            self._break_after(self._loss_detection_delay(silent=silent), node)
 
     def _break_after(self, seconds: float, node: NodeId) -> None:
         """Notify both ends, after a delay, that the connection to a node has broken."""
@@ -278,7 +278,7 @@ class SimNetwork(Endpoint):
         if (other := self._process_of(node)) is not None:
             asyncio.get_running_loop().call_later(seconds, other._broken, self.node)
 
-    def _noticed_after(self, *, silent: bool) -> float:
+    def _loss_detection_delay(self, *, silent: bool) -> float:
         """Return the delay after which TCP would report the loss."""
         world = self._world
         if silent:
@@ -305,7 +305,7 @@ class SimNetwork(Endpoint):
         if not by_address and self._is_foreign(to) and not self._is_apart(to):
             is_proven = self._key.secret in to._key.accepted
             to.note_foreign(self._address, self.cluster_id, TrustLevel.PROVEN if is_proven else TrustLevel.UNKNOWN)
-        return not self._is_apart(to) if by_address else self._speaks_with(to)
+        return not self._is_apart(to) if by_address else self._can_handshake(to)
 
     def _is_foreign(self, other: SimNetwork) -> bool:
         return bool(self.cluster_id) and other.cluster_id not in ("", self.cluster_id)
@@ -319,9 +319,9 @@ class SimNetwork(Endpoint):
     def wake(self) -> None:
         """Deliver the messages that arrived during a pause. The node's other work may run first."""
         waiting, self._waiting = self._waiting, []
-        asyncio.get_running_loop().call_later(self._world.delay(), self._take_all, waiting)
+        asyncio.get_running_loop().call_later(self._world.delay(), self._deliver_waiting, waiting)
 
-    def _take_all(self, waiting: list[Callable[[], None]]) -> None:
+    def _deliver_waiting(self, waiting: list[Callable[[], None]]) -> None:
         for work in waiting:
             if not self._closed:
                 work()
@@ -334,7 +334,7 @@ class SimNetwork(Endpoint):
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Call another node. The future resolves to its response or to a DatabaseError."""
-        if self._closed or node not in self._known:
+        if self._closed or node not in self._addresses:
             return refused(NetworkError(f"the address of node {node} is not known", "08006"))
         call = _Call(self, node, method, body, asyncio.get_running_loop().create_future())
         return self._call(call, self._process_of(node), seconds)
@@ -351,7 +351,7 @@ class SimNetwork(Endpoint):
         return await self._call(call, to, timeout)
 
     def _call(self, call: _Call, to: SimNetwork | None, seconds: float) -> asyncio.Future[bytes]:
-        loop, world, late_seconds = asyncio.get_running_loop(), self._world, self._lateness()
+        loop, world, late_seconds = asyncio.get_running_loop(), self._world, self._extra_delay()
         timer = loop.call_later(world.delay() if late_seconds else seconds, call.time_out)
         call.answer.add_done_callback(lambda _: timer.cancel())
         self._post(call.parcel(partial(self._ask, call, to), is_answer=False), late_seconds)
@@ -363,13 +363,13 @@ class SimNetwork(Endpoint):
         if to is not None and self._reaches(to, by_address=call.by_address) and not blocked:
             to._when_awake(partial(to._answer, call))
         else:
-            self._miss(call, self.node, call.to, apart=self._is_apart(to))
+            self._lose_call(call, self.node, call.to, apart=self._is_apart(to))
 
-    def _miss(self, call: _Call, sender: NodeId, to: NodeId, *, apart: bool = False) -> None:
+    def _lose_call(self, call: _Call, sender: NodeId, to: NodeId, *, apart: bool = False) -> None:
         """Lose a call or its response, and notify the caller when TCP would."""
         world = self._world
         silent = apart or (sender, to) in world.cut or (call.asker.node, call.to) in world.blocked
-        asyncio.get_running_loop().call_later(self._noticed_after(silent=silent), call.time_out)
+        asyncio.get_running_loop().call_later(self._loss_detection_delay(silent=silent), call.time_out)
 
     def _handle(self, call: _Call) -> bytes | Awaitable[bytes]:
         method = call.method.encode()
@@ -389,14 +389,14 @@ class SimNetwork(Endpoint):
             self._tell(call, answer)
             return
         self._calls = number = self._calls + 1
-        coming = asyncio.ensure_future(answer)
-        self._answering[number] = coming, call
-        coming.add_done_callback(partial(self._answered, number, call))
+        future = asyncio.ensure_future(answer)
+        self._pending_responses[number] = future, call
+        future.add_done_callback(partial(self._answered, number, call))
 
     def _answered(self, number: int, call: _Call, answer: asyncio.Future[bytes]) -> None:
         given_up = NetworkError("the call was cancelled on the other node", "08006")
         outcome = given_up if answer.cancelled() else answer.exception() or answer.result()
-        if self._answering.pop(number, None) is not None:
+        if self._pending_responses.pop(number, None) is not None:
             self._tell(call, outcome)
 
     def _tell(self, call: _Call, outcome: bytes | BaseException) -> None:
@@ -411,7 +411,7 @@ class SimNetwork(Endpoint):
         if not self._closed and self._reaches(asker, by_address=call.by_address):
             asker._when_awake(partial(asker._take_answer, call, outcome))
         else:
-            self._miss(call, self.node, asker.node, apart=self._is_apart(asker))
+            self._lose_call(call, self.node, asker.node, apart=self._is_apart(asker))
 
     def _take_answer(self, call: _Call, outcome: bytes | BaseException) -> None:
         self._answers[call.to] += not call.by_address

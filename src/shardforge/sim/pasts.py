@@ -36,22 +36,22 @@ class Look(NamedTuple):
     """The maximum staleness allowed when the read began, or None for no limit."""
 
 
-def wrong_pasts(
-    acknowledged: Iterable[Move], looks: Iterable[Look], kept: Sequence[int], *, may_lose: bool
+def stale_read_anomalies(
+    acknowledged: Iterable[Move], reads: Iterable[Look], final: Sequence[int], *, may_lose: bool
 ) -> list[str]:
-    """Return the anomalies among acknowledged writes and reads. `kept` is the final list."""
+    """Return the anomalies among acknowledged writes and reads. `final` is the final list."""
     moves = sorted(acknowledged, key=lambda move: move.at)
-    lost = [move for move in moves if list(kept[move.number - 1 : move.number]) != [move.name]]
-    wrong = [f"{move} was acknowledged, and is lost" for move in lost if not may_lose]
-    lasting = [move for move in moves if move not in lost]
-    times = [move.at for move in lasting]
-    reached = [0, *accumulate((move.number for move in lasting), max)]
-    for look in looks:
-        number = len(look.names)
-        if look.names != kept[:number]:
-            wrong.append(f"{look} saw what is lost")
-        if look.age_max is not None:
-            due = reached[bisect_left(times, look.began - look.age_max)]
-            if number < due:
-                wrong.append(f"{look} saw an older state than it accepts: {due} moves were due")
-    return wrong
+    lost = [move for move in moves if list(final[move.number - 1 : move.number]) != [move.name]]
+    anomalies = [f"{move} was acknowledged, and is lost" for move in lost if not may_lose]
+    surviving = [move for move in moves if move not in lost]
+    times = [move.at for move in surviving]
+    reached = [0, *accumulate((move.number for move in surviving), max)]
+    for read in reads:
+        number = len(read.names)
+        if read.names != final[:number]:
+            anomalies.append(f"{read} saw what is lost")
+        if read.age_max is not None:
+            required = reached[bisect_left(times, read.began - read.age_max)]
+            if number < required:
+                anomalies.append(f"{read} saw an older state than it accepts: {required} moves were due")
+    return anomalies

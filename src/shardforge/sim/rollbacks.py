@@ -43,11 +43,11 @@ def would_notice(peer: SimNode, node: SimNode, snapshot: SimDisk) -> bool:
 
     It would if it has durably recorded a later state of the node.
     """
-    then = read_record(snapshot.directory).histories.get(node.id, History())
-    left = peer.disk.crash()
-    known = read_record(left.directory).histories.get(node.id)
-    left.close()
-    return known is not None and then.loss_shown_by(known) > then.lost
+    snapshot_history = read_record(snapshot.directory).histories.get(node.id, History())
+    peer_disk = peer.disk.crash()
+    known = read_record(peer_disk.directory).histories.get(node.id)
+    peer_disk.close()
+    return known is not None and snapshot_history.loss_shown_by(known) > snapshot_history.lost
 
 
 async def roll_back(world: World, nodes: Sequence[SimNode], node: SimNode, seconds: float) -> list[str]:

@@ -60,11 +60,11 @@ If necessary, its clients continue after the faults until they have reached it.
 """
 STUCK_SECONDS = 60.0  # An operation that overruns its deadline by this much counts as hung.
 HEAL_SECONDS = 90.0
-JUDGE_SECONDS = 30.0
+CHECK_SECONDS = 30.0
 """The timeout for a final check. With the shortest time slices, a query over a few thousand rows takes 10 s."""
 LAG_SECONDS = 0.02
 COMPARE_SECONDS = 0.45
-SLICE_LOOKS = (2_000, 6, 2_000, 60)
+SLICE_YIELD_POINTS = (2_000, 6, 2_000, 60)
 """The number of yield points per time slice. The seed picks one value.
 
 Some runs therefore switch tasks in nearly every statement, and others rarely.
@@ -123,17 +123,17 @@ def simulate(seed: int, **given: Any) -> Report:
     return report
 
 
-def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler | None = None) -> list[str]:
+def play(seed: int, scenario: Callable[[], Awaitable[None]], scheduler: Scheduler | None = None) -> list[str]:
     """Run a scenario in virtual time. Returns the internal errors that its nodes logged or that killed tasks."""
     loop = SimLoop()
     violations: list[str] = []
     mistakes = _Mistakes()
     logging.getLogger("shardforge").addHandler(mistakes)
-    running = gc.isenabled()
+    gc_was_enabled = gc.isenabled()
     gc.disable()  # a collection would close abandoned coroutines at a nondeterministic point
     yielding.use(scheduler or _scheduler(seed, PAUSE_SECONDS_MAX))
     try:
-        loop.run_until_complete(scene())
+        loop.run_until_complete(scenario())
     except DatabaseError as error:
         violations.append(f"a node could not start: {error}")
     finally:
@@ -143,7 +143,7 @@ def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler |
         yielding.use(None)
         logging.getLogger("shardforge").removeHandler(mistakes)
         violations += mistakes.found
-        if running:
+        if gc_was_enabled:
             gc.enable()
             gc.collect()
     return violations
@@ -152,7 +152,7 @@ def play(seed: int, scene: Callable[[], Awaitable[None]], scheduler: Scheduler |
 def _scheduler(seed: int, pause_seconds_max: float) -> Scheduler:
     """Return the server's scheduler, with time slices that end after a seeded count of yield points."""
     _clear_caches()
-    clock = counted_clock(seed, SLICE_LOOKS[seed % len(SLICE_LOOKS)])
+    clock = counted_clock(seed, SLICE_YIELD_POINTS[seed % len(SLICE_YIELD_POINTS)])
     return Scheduler(clock, pause=partial(Random(seed).uniform, 0.0, pause_seconds_max))
 
 
@@ -233,7 +233,7 @@ class _Simulation:
             healed = await self._in_time("a fault", asyncio.gather(*(one.disturb() for one in clusters)), seconds)
             self._healed_at = loop.time()
             if await self._in_time("a client", users, self._heal_seconds) and healed:
-                await self._judge_all()
+                await self._check_all()
         for cluster in clusters:
             await self._in_time("a node", cluster.end())
         self._report.seconds = loop.time()
@@ -247,8 +247,8 @@ class _Simulation:
             async with asyncio.timeout(seconds + STUCK_SECONDS * self._options.patience):
                 await work
         except TimeoutError:
-            told = {one.last_error for some in self._clients.values() for one in (some[0], some[0].remote)}
-            self._report.violations.append(f"{what} did not end; the last errors: {sorted(told)}")
+            last_errors = {one.last_error for some in self._clients.values() for one in (some[0], some[0].remote)}
+            self._report.violations.append(f"{what} did not end; the last errors: {sorted(last_errors)}")
         except Exception:  # noqa: BLE001 - recorded in the report, along with its possible causes
             self._report.violations.append(f"{what} has failed: {traceback.format_exc(-4)}")
         else:
@@ -266,7 +266,7 @@ class _Simulation:
     def _is_starved(self, name: str) -> bool:
         return sum(client.answers["ok"] for client in self._clients[name]) < SUCCESSES_MIN
 
-    async def _judge_all(self) -> None:
+    async def _check_all(self) -> None:
         self._report.violations += [f"{name}: too little succeeded" for name in self._clients if self._is_starved(name)]
         if not await self._in_time("a commit", self._clusters[0].decided()):
             return
@@ -280,9 +280,9 @@ class _Simulation:
     async def _insist(self, name: str, work: Callable[[Session], Awaitable[None]]) -> bool:
         """Prepare or check a workload, with retries. Without faults, this must succeed within the healing timeout."""
         loop, client = asyncio.get_running_loop(), self._clients[name][0]
-        end, known = loop.time() + self._heal_seconds, len(client.unexpected)
-        while loop.time() < end and len(client.unexpected) == known:
-            if (await client.attempt(work, seconds=JUDGE_SECONDS)).ok:
+        deadline, errors_before = loop.time() + self._heal_seconds, len(client.unexpected)
+        while loop.time() < deadline and len(client.unexpected) == errors_before:
+            if (await client.attempt(work, seconds=CHECK_SECONDS)).ok:
                 return True
             await asyncio.sleep(THINK_SECONDS[1])
         self._report.violations.append(f"{name}: nobody served without faults ({client.last_error})")
@@ -386,49 +386,49 @@ class _Cluster:
     async def compare(self) -> None:
         """Wait for every shard to have the right number of identical replicas and no leftover transaction state."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + HEAL_SECONDS * self._options.patience
-        wrong = self._differences()
-        while wrong and loop.time() < end:
+        deadline = loop.time() + HEAL_SECONDS * self._options.patience
+        violations = self._differences()
+        while violations and loop.time() < deadline:
             await asyncio.sleep(COMPARE_SECONDS)
-            wrong = self._differences()
-        self._report.violations += wrong
+            violations = self._differences()
+        self._report.violations += violations
 
     def _differences(self) -> list[str]:
         replicas: dict[ShardId, list[Replica]] = {}
         for node in self._nodes:
             for replica in () if node.host is None else node.host.replicas:
                 replicas.setdefault(replica.id, []).append(replica)
-        wrong = [
+        violations = [
             f"node {node.id} takes node {node.believed} for the controller"
             for node in self._nodes
             if not any(one.id == node.believed and one.controller for one in self._nodes)
         ]
-        wrong += [f"node {node.id} does not serve" for node in self._nodes if not node.serves]
-        wrong += leftovers(self._nodes)
-        wrong += [] if self._upgrade is None else self._upgrade.unfinished()
+        violations += [f"node {node.id} does not serve" for node in self._nodes if not node.serves]
+        violations += leftovers(self._nodes)
+        violations += [] if self._upgrade is None else self._upgrade.unfinished()
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or any(key.other or not key.required for key in keys):
-            wrong.append("not all nodes require the same cluster key")
+            violations.append("not all nodes require the same cluster key")
         for shard, copies in sorted(replicas.items()):
             applied = [replica.machine.applied for replica in copies]
             voters = {replica.group.members.voters for replica in copies}
             if len(set(applied)) > 1:
-                wrong.append(f"shard {shard}: replicas stay at {applied}")
+                violations.append(f"shard {shard}: replicas stay at {applied}")
             elif len(copies) - self._options.observers not in self._voters_allowed(shard) or len(voters) != 1:
-                wrong.append(f"shard {shard}: {len(copies)} replicas, voters {sorted(voters)}")
+                violations.append(f"shard {shard}: {len(copies)} replicas, voters {sorted(voters)}")
             elif len({_checksum(replica) for replica in copies if replica.is_whole}) > 1:
-                wrong.append(f"shard {shard}: replicas differ at {applied[0]}")
+                violations.append(f"shard {shard}: replicas differ at {applied[0]}")
             elif not all(replica.is_whole for replica in copies):  # includes corruption that the checksum just found
-                wrong.append(f"shard {shard}: a replica stays damaged")
-        return wrong
+                violations.append(f"shard {shard}: a replica stays damaged")
+        return violations
 
     def _voters_allowed(self, shard: ShardId) -> set[int]:
-        able = len(self._nodes) // self._options.processes - self._options.observers
-        if shard == META_SHARD and able >= META_VOTERS:
+        eligible = len(self._nodes) // self._options.processes - self._options.observers
+        if shard == META_SHARD and eligible >= META_VOTERS:
             return {META_VOTERS}
         # A replacement briefly grows four machines to five. If the meta shard grew then, it keeps four voters.
-        may_have_grown = shard == META_SHARD and able + 1 == META_VOTERS and self._faults.has_replaced
-        return {FACTOR, able} if may_have_grown else {min(FACTOR, able)}
+        may_have_grown = shard == META_SHARD and eligible + 1 == META_VOTERS and self._faults.has_replaced
+        return {FACTOR, eligible} if may_have_grown else {min(FACTOR, eligible)}
 
 
 def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:

@@ -32,7 +32,7 @@ class SimSessions:
 
     def cancel(self, instance: Instance | None = None) -> list[asyncio.Future[Any]]:
         """Cancel the work on an instance, or all work. Returns the futures to await."""
-        tasks = [task for task, its in self._tasks.items() if instance is None or its is instance]
+        tasks = [task for task, task_instance in self._tasks.items() if instance is None or task_instance is instance]
         for task in tasks:
             task.cancel()
         return [asyncio.gather(*tasks, return_exceptions=True)]

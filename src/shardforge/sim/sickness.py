@@ -20,7 +20,7 @@ from shardforge.ids import NodeId
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.sim.ailments import AILMENTS
 from shardforge.sim.cluster import SimNode
-from shardforge.sim.cuts import SETTLE_SECONDS, all_come_back
+from shardforge.sim.cuts import SETTLE_SECONDS, wait_all_recovered
 from shardforge.sim.world import World
 
 PROGRESS_SECONDS: Final = 5.0
@@ -31,7 +31,7 @@ SHARED_SECONDS: Final = 20.0
 """The timeout for the clients' writes while all nodes are slow."""
 SHARED_AILMENTS: Final = ("crawling-disk", "far", "throttled", "starved")
 """The ailments that a cluster must tolerate on all its nodes at once."""
-SHARE_OF_ALL: Final = 0.25
+ALL_NODES_PROBABILITY: Final = 0.25
 """The probability that a trial degrades all nodes instead of one."""
 THINK_SECONDS: Final = 0.02
 ROWS: Final = 8
@@ -101,13 +101,13 @@ async def judge_one(world: World, nodes: Sequence[SimNode], sick: SimNode, ailme
     return wrong
 
 
-async def judge_all(world: World, nodes: Sequence[SimNode], ailment: str, severity: float) -> list[str]:
+async def check_all_degraded(world: World, nodes: Sequence[SimNode], ailment: str, severity: float) -> list[str]:
     """Return the violations while all nodes are equally slow."""
     async with suffering(world, nodes, ailment, severity):
         await writes_at(nodes, PROGRESS_SECONDS)
         counts = await writes_at(nodes, SHARED_SECONDS, most=2)
-        wrong = [f"no progress at node {node.id}" for node, count in zip(nodes, counts, strict=True) if count < 2]
-        return wrong + [f"node {node.id} is unready, though all are slow" for node in nodes if not _is_ready(node)]
+        violations = [f"no progress at node {node.id}" for node, count in zip(nodes, counts, strict=True) if count < 2]
+        return violations + [f"node {node.id} is unready, though all are slow" for node in nodes if not _is_ready(node)]
 
 
 def _is_ready(node: SimNode) -> bool:
@@ -135,19 +135,19 @@ class SicknessTrials:
             await self._trial()
 
     async def _all_are_ready(self) -> bool:
-        if not await all_come_back(self._nodes, _is_ready):
+        if not await wait_all_recovered(self._nodes, _is_ready):
             self.violations.append("a node stays unready, though it is well again")
             return False
         return True
 
     async def _trial(self) -> None:
-        world, choice = self._world, self._world.random
+        world, rng = self._world, self._world.random
         self.count += 1
-        severity = choice.random()
-        if choice.random() < SHARE_OF_ALL:
-            ailment, who = choice.choice(SHARED_AILMENTS), "all nodes"
-            wrong = await judge_all(world, self._nodes, ailment, severity)
+        severity = rng.random()
+        if rng.random() < ALL_NODES_PROBABILITY:
+            ailment, who = rng.choice(SHARED_AILMENTS), "all nodes"
+            violations = await check_all_degraded(world, self._nodes, ailment, severity)
         else:
-            ailment, sick = choice.choice(list(AILMENTS)), choice.choice(self._voting)
-            wrong, who = await judge_one(world, self._voting, sick, ailment, severity), f"node {sick.id}"
-        self.violations += [f"{one} ({who}: {ailment}, severity {severity:.2f})" for one in wrong]
+            ailment, sick = rng.choice(list(AILMENTS)), rng.choice(self._voting)
+            violations, who = await judge_one(world, self._voting, sick, ailment, severity), f"node {sick.id}"
+        self.violations += [f"{one} ({who}: {ailment}, severity {severity:.2f})" for one in violations]

@@ -91,7 +91,7 @@ def _spread_shards(count: int, nodes: int) -> list[ShardDescriptor]:
     shards = [meta]
     for number, (start, end) in enumerate(pairwise(bounds)):
         stride = 1 + number // nodes % max(1, nodes // FACTOR)
-        members = {NodeId(1 + (number + place * stride) % nodes) for place in range(FACTOR)}
+        members = {NodeId(1 + (number + replica * stride) % nodes) for replica in range(FACTOR)}
         shards.append(ShardDescriptor(ShardId(number + 1), Span(start, end), voters=tuple(sorted(members))))
     return shards
 
@@ -121,7 +121,7 @@ class _Measurement:
                 self._end_phase("start")
                 await asyncio.sleep(PHASE_SECONDS)
                 self._end_phase("rest")
-                await asyncio.gather(*(node.begin(self._use(node)) for node in self._nodes * CLIENTS))
+                await asyncio.gather(*(node.begin(self._run_client(node)) for node in self._nodes * CLIENTS))
                 self._end_phase("load")
         except TimeoutError:
             self._traffic.violations.append(f"the cluster did not do its work within {HEAL_SECONDS:g} s")
@@ -138,7 +138,7 @@ class _Measurement:
         await session.close()
         await asyncio.sleep(PHASE_SECONDS)
 
-    async def _use(self, node: SimNode) -> None:
+    async def _run_client(self, node: SimNode) -> None:
         """Read a row, change a row, and transfer between two rows, in turn."""
         session, loop = node.session(), asyncio.get_running_loop()
         while loop.time() < self._began + PHASE_SECONDS:

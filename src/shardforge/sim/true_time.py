@@ -47,21 +47,21 @@ class TrueTime:
         """End the interval that `mislead` started."""
         self.misled[-1] = self.misled[-1][0], self.now_us()
 
-    def wrong_time(self, began_us: int, shown_us: int) -> list[str]:
+    def check_time(self, began_us: int, reported_us: int) -> list[str]:
         """Return the violations for a time that SQL reported between `began_us` and now."""
         now_us = self.now_us()
         if any(start <= now_us and began_us <= end + MARGIN_US for start, end in self.misled):
             return []
-        is_right = began_us - MARGIN_US <= shown_us <= now_us + MARGIN_US
-        return [] if is_right else [f"now() is wrong: {shown_us} between {began_us} and {now_us}"]
+        is_correct = began_us - MARGIN_US <= reported_us <= now_us + MARGIN_US
+        return [] if is_correct else [f"now() is wrong: {reported_us} between {began_us} and {now_us}"]
 
-    def wrong_state(self, steps: Iterable[Step], moment_us: int, number: int) -> list[str]:
-        """Return the violations for a read as of `moment_us` that saw the counter at `number`."""
-        if any(start - MARGIN_US <= moment_us <= end + MARGIN_US for start, end in self.misled):
+    def check_state(self, steps: Iterable[Step], as_of_us: int, number: int) -> list[str]:
+        """Return the violations for a read as of `as_of_us` that saw the counter at `number`."""
+        if any(start - MARGIN_US <= as_of_us <= end + MARGIN_US for start, end in self.misled):
             return []
         for step in steps:
-            if step.number > number and step.answered_us < moment_us - MARGIN_US:
-                return [f"the state at {moment_us} lacks {step}"]
-            if step.number <= number and step.began_us > moment_us + MARGIN_US and not self.misled:
-                return [f"the state at {moment_us} already has {step}"]
+            if step.number > number and step.answered_us < as_of_us - MARGIN_US:
+                return [f"the state at {as_of_us} lacks {step}"]
+            if step.number <= number and step.began_us > as_of_us + MARGIN_US and not self.misled:
+                return [f"the state at {as_of_us} already has {step}"]
         return []

@@ -84,8 +84,8 @@ async def leftovers(instance: Instance) -> list[str]:
         await asyncio.sleep(POLL_SECONDS)
     tables = [(table, table) for one in catalog.databases() for table in catalog.current(one.name).tables()]
     keys = Keys(tables, OidMap({}))
-    left = [key for key in await _stored_keys(instance) if keys.key(key) is None]
-    return [f"{len(left)} rows of no table are left, such as {left[0].hex()}"] if left else []
+    orphaned = [key for key in await _stored_keys(instance) if keys.key(key) is None]
+    return [f"{len(orphaned)} rows of no table are left, such as {orphaned[0].hex()}"] if orphaned else []
 
 
 async def unreserved_numbers(session: Session) -> list[str]:

@@ -114,7 +114,7 @@ def _forms_in(parcel: Parcel) -> Iterator[str]:
         for _, message in decode_frame(parcel.body).raft:
             for entry in message.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data:
-                    yield from _commands_in(command.decode(entry.data))
+                    yield from _command_forms(command.decode(entry.data))
         return
     yield f"method {parcel.method}"
     if (call := parcel.call) is not None:
@@ -123,11 +123,11 @@ def _forms_in(parcel: Parcel) -> Iterator[str]:
             yield form_of("answer", type(wire.decode(parcel.answer, wire.ANSWERS)))
 
 
-def _commands_in(commands: Sequence[Any]) -> Iterator[str]:
+def _command_forms(commands: Sequence[Any]) -> Iterator[str]:
     for one in commands:
         yield form_of("command", type(one))
         if isinstance(one, command.Assemble):
-            yield from _commands_in([one.command])
+            yield from _command_forms([one.command])
         for key, row in getattr(one, "writes", ()):
             if row and key.startswith(codec.CATALOG_PREFIX):
                 descriptor = codec.decode_row(row)[1]

@@ -42,11 +42,11 @@ class SimUpstreams:
             await upstream.log_in(database=connection, replication="database")
         except (DatabaseError, asyncio.CancelledError) as error:
             upstream.close()
-            raise _of_network(error) from None
+            raise _as_network_error(error) from None
         return upstream
 
 
-def _of_network(error: BaseException) -> BaseException:
+def _as_network_error(error: BaseException) -> BaseException:
     return NetworkError(error.message, error.sqlstate) if isinstance(error, DatabaseError) else error
 
 
@@ -67,7 +67,7 @@ class SimUpstream(Driver):
         try:
             rows, tag = await self._answer(message(b"Q", command.encode() + b"\0"))
         except DatabaseError as error:
-            raise _of_network(error) from None
+            raise _as_network_error(error) from None
         self._streams = tag == "W"
         return [[None if value is None else str(value) for value in row] for row in rows]
 
@@ -77,13 +77,13 @@ class SimUpstream(Driver):
         """
         found: list[bytes] = []
         for _ in range(self._world.random.randint(1, BATCH_MAX)):
-            coming = self._coming = self._coming or asyncio.create_task(self._next())
-            await asyncio.wait({coming}, timeout=self._world.delay() + (0 if found else seconds))
-            if not coming.done() or (found and (coming.exception() or coming.result()[0] != b"d")):
+            pending_read = self._coming = self._coming or asyncio.create_task(self._next())
+            await asyncio.wait({pending_read}, timeout=self._world.delay() + (0 if found else seconds))
+            if not pending_read.done() or (found and (pending_read.exception() or pending_read.result()[0] != b"d")):
                 break
-            self._coming, (kind, body) = None, coming.result()
+            self._coming, (kind, body) = None, pending_read.result()
             if kind == b"E":
-                raise _of_network(self.error_of(body))
+                raise _as_network_error(self.error_of(body))
             if kind == b"c":
                 await self._answer(b"")
                 return None

@@ -28,18 +28,18 @@ class SimWorker(InPlace):
     def ask(self, message: bytes) -> bytes:
         """Handle a request, and possibly die before or after sending the response."""
         answer = super().ask(message)
-        if not self._is_struck():
+        if not self._should_fail():
             return answer
         self.stop()
         return self._world.random.choice((b"", answer))
 
     def _result(self, message: bytes) -> Any:
         result = super()._result(message)
-        if self._is_struck():
+        if self._should_fail():
             number = self._world.random.choice((errno.ENOSPC, errno.EIO))
             raise OSError(number, os.strerror(number))
         return result
 
-    def _is_struck(self) -> bool:
+    def _should_fail(self) -> bool:
         share = self._world.weather.worker_faults
         return share > 0 and self._world.random.random() < share / 2

@@ -116,17 +116,17 @@ class World:
     def delay(self) -> float:
         """Return a random latency for one frame."""
         weather = self.weather
-        taken = weather.delay_seconds * (0.5 + self.random.random())
+        latency = weather.delay_seconds * (0.5 + self.random.random())
         if weather.spike and self.random.random() < weather.spike:
-            taken *= self.random.uniform(1, 100)
-        return taken
+            latency *= self.random.uniform(1, 100)
+        return latency
 
     def transit(self, sender: NodeId, receiver: NodeId) -> float:
         """Return the latency of a message from one node to another."""
-        taken = self.delay()
+        latency = self.delay()
         if self.distances:
-            taken += max(self.distances.get(sender, 0.0), self.distances.get(receiver, 0.0))
-        return taken + self._stall(sender, receiver) if self.losses else taken
+            latency += max(self.distances.get(sender, 0.0), self.distances.get(receiver, 0.0))
+        return latency + self._stall(sender, receiver) if self.losses else latency
 
     def _stall(self, sender: NodeId, receiver: NodeId) -> float:
         """Return how long a message waits for the retransmission of a lost packet, its own or an earlier one."""
@@ -231,17 +231,17 @@ class SimBlocking:
     async def run[T](self, call: Callable[[], T]) -> T:
         """Run the call. If the node crashes before the chosen point, the call never happens."""
         world = self._world
-        taken = world.weather.disk_seconds * (0.5 + world.random.random())
+        latency = world.weather.disk_seconds * (0.5 + world.random.random())
         if self._node in world.slow:
-            taken *= SLOWNESS
+            latency *= SLOWNESS
         share = world.random.random()
-        await asyncio.sleep(taken * share)
+        await asyncio.sleep(latency * share)
         waited = 0.0
         while waited < (delay := world.disk_delays.get(self._node, 0.0)):
             await asyncio.sleep(min(LOOK_SECONDS, delay - waited))
             waited += LOOK_SECONDS
         result = call()
-        await asyncio.sleep(taken * (1 - share))
+        await asyncio.sleep(latency * (1 - share))
         await world.while_paused(self._node)
         return result
 

@@ -54,25 +54,25 @@ def _free_name(files: Files, damaged: Path, name: str) -> Path:
 
 def shrink(files: Files, damaged: Path, bytes_max: int) -> None:
     """Delete preserved files until they take at most `bytes_max` bytes."""
-    kept = sorted(matching(files, damaged, "*"), key=lambda path: files.status(path).modified_ns)
-    sizes = {path: sum(_sizes(files, path).values()) for path in kept}
-    for path in kept[:-1] if bytes_max else kept:
+    replicas = sorted(matching(files, damaged, "*"), key=lambda path: files.status(path).modified_ns)
+    sizes = {path: sum(_sizes(files, path).values()) for path in replicas}
+    for path in replicas[:-1] if bytes_max else replicas:
         if sum(sizes.values()) <= bytes_max:
             return
         files.remove_folder(path)
         del sizes[path]
-    if bytes_max and kept:
-        _thin(files, kept[-1], sizes[kept[-1]] - bytes_max)
+    if bytes_max and replicas:
+        _delete_largest(files, replicas[-1], sizes[replicas[-1]] - bytes_max)
 
 
-def _thin(files: Files, replica: Path, spare: int) -> None:
-    """Delete at least `spare` bytes of files, largest first. Files that the reason mentions are deleted last."""
-    sizes, note = _sizes(files, replica), replica / REASON
-    reason = files.read(note).decode() if sizes.pop(note, 0) else ""
+def _delete_largest(files: Files, replica: Path, excess_bytes: int) -> None:
+    """Delete at least `excess_bytes` bytes of files, largest first. Files that the reason mentions are deleted last."""
+    sizes, reason_file = _sizes(files, replica), replica / REASON
+    reason = files.read(reason_file).decode() if sizes.pop(reason_file, 0) else ""
     for path in sorted(sizes, key=lambda path: (path.name in reason, -sizes[path])):
-        if spare <= 0:
+        if excess_bytes <= 0:
             return
-        spare -= sizes[path]
+        excess_bytes -= sizes[path]
         files.remove(path)
 
 

@@ -47,7 +47,7 @@ KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 4096, small=4)
 """A batch with more keys is recorded by their common prefixes. A large commit arrives in smaller batches."""
 KEY_BYTES: Final = 96
 """Longer keys are truncated to this length in a note."""
-_PLACE_BYTES: Final = 9
+_INDEX_PREFIX_BYTES: Final = 9
 """A key prefix of this length still identifies a table's index."""
 _SURVEYED_MAX: Final = limits.declare(__name__, "_SURVEYED_MAX", 4096, small=8)
 """When notes start in an engine with fewer pairs than this, the floor is found by scanning those pairs."""
@@ -96,13 +96,13 @@ class ChangeNotes:
         """The notes that are not in a page yet."""
         self._size = 0
         self._notes_newest = 0
-        self._bound = 0
+        self._floor_bound = 0
         """An upper bound on the unknown floor, as supplied by `bound`, or 0. The next batch stores it in the head."""
-        self._coming = b""
-        self._coming_newest = 0
-        self._coming_head: _Head | None = None
-        self._coming_page = False
-        """The four `_coming` fields hold the changes that the batch in progress makes to the notes."""
+        self._pending_note = b""
+        self._pending_newest = 0
+        self._pending_head: _Head | None = None
+        self._pending_page = False
+        """The four `_pending_note` fields hold the changes that the batch in progress makes to the notes."""
 
     # ---- writing ---------------------------------------------------------------------------------
 
@@ -111,14 +111,14 @@ class ChangeNotes:
 
         Call `written` once the engine has applied them.
         """
-        self._coming, self._coming_head, self._coming_page = b"", None, False
+        self._pending_note, self._pending_head, self._pending_page = b"", None, False
         if not self._loaded:
             self._load()
         head = self._head
         if head is None:  # a new shard's first batch starts the notes, so its floor is 0
-            head = self._coming_head = (_surveyed_floor(self._engine), 0, [])
-        if self._bound:
-            head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
+            head = self._pending_head = (_scan_floor(self._engine), 0, [])
+        if self._floor_bound:
+            head = self._pending_head = (min(head[0], self._floor_bound), head[1], head[2])
         writes: list[Write] = []
         if keys or stretches:
             note = self._note(keys, newest, stretches)
@@ -126,13 +126,13 @@ class ChangeNotes:
                 page = b"".join([_page_start(_ARRAY, len(self._notes) + 1), *self._notes, note])
                 at = _next_slot(head[2], self._engine.approximate_size())
                 writes.append((_PAGE + _slot(at), page))
-                self._coming_head = _with_page(head, at, max(self._notes_newest, self._coming_newest))
-                self._coming_page = True
+                self._pending_head = _with_page(head, at, max(self._notes_newest, self._pending_newest))
+                self._pending_page = True
             else:
                 writes.append((_NOTE_KEYS[len(self._notes)], note))
-                self._coming = note
-        if self._coming_head is not None:
-            writes.append((_HEAD, _encode(self._coming_head)))
+                self._pending_note = note
+        if self._pending_head is not None:
+            writes.append((_HEAD, _encode(self._pending_head)))
         return writes
 
     def _note(self, written: list[bytes], newest: int, stretches: Sequence[Stretch]) -> bytes:
@@ -140,20 +140,20 @@ class ChangeNotes:
         spans: list[Bounds] = []
         for latest, first, last in stretches:
             newest = max(newest, latest)
-            spans.append((first[:KEY_BYTES], _behind(last[:KEY_BYTES])))
-        self._coming_newest = newest
+            spans.append((first[:KEY_BYTES], _prefix_upper_bound(last[:KEY_BYTES])))
+        self._pending_newest = newest
         return _encode((newest, _prefixes(keys) if len(keys) > KEYS_MAX else keys, spans))
 
     def written(self) -> None:
         """Record that the engine has applied the last result of `writes`."""
-        if self._coming_head is not None:
-            self._head = self._coming_head
-            if self._head[0] <= self._bound:
-                self._bound = 0
-        if self._coming_page:
+        if self._pending_head is not None:
+            self._head = self._pending_head
+            if self._head[0] <= self._floor_bound:
+                self._floor_bound = 0
+        if self._pending_page:
             self._notes, self._size, self._notes_newest = [], 0, 0
-        elif self._coming:
-            self._add(self._coming, self._coming_newest)
+        elif self._pending_note:
+            self._add(self._pending_note, self._pending_newest)
 
     def _add(self, note: bytes, newest: int) -> None:
         self._notes.append(note)
@@ -174,25 +174,25 @@ class ChangeNotes:
 
     # ---- reading ---------------------------------------------------------------------------------
 
-    def lacks_floor(self) -> bool:
+    def is_floor_unknown(self) -> bool:
         """Whether the floor is unknown, so that the notes cannot rule out any change."""
         if not self._loaded:
             self._load()
-        return not self._bound and (self._head is None or self._head[0] == INFINITY)
+        return not self._floor_bound and (self._head is None or self._head[0] == INFINITY)
 
     def bound(self, timestamp: int) -> None:
-        """Supply a floor when `lacks_floor` has returned True.
+        """Supply a floor when `is_floor_unknown` has returned True.
 
         The caller guarantees that no version written before that call is later than `timestamp`.
         """
-        self._bound = timestamp
+        self._floor_bound = timestamp
 
     def changed_spans(self, after: int, start: bytes) -> Changed:
         """Return the first spans of user keys from `start` that may have versions later than `after`. May yield."""
         if not self._loaded:
             self._load()
         floor, _, pages = self._head or (INFINITY, 0, [])
-        bound = self._bound or INFINITY
+        bound = self._floor_bound or INFINITY
         if max(min(floor, bound), self._notes_newest, *pages) <= after:
             return Changed(b"", _END, [])
         try:
@@ -219,7 +219,7 @@ def _with_page(head: _Head, at: int, newest: int) -> _Head:
     return max([floor, *pages[at : at + 1]]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
 
 
-def _behind(prefix: bytes) -> bytes:
+def _prefix_upper_bound(prefix: bytes) -> bytes:
     return prefix_end(prefix) if prefix.strip(b"\xff") else _END
 
 
@@ -229,12 +229,12 @@ def _prefixes(keys: list[bytes]) -> list[bytes]:
     while len(keys) > KEYS_MAX:
         if cut > KEY_BYTES:
             return [b""]
-        keys = list(dict.fromkeys([key[: max(_PLACE_BYTES, len(key) - cut)] for key in keys]))
+        keys = list(dict.fromkeys([key[: max(_INDEX_PREFIX_BYTES, len(key) - cut)] for key in keys]))
         cut *= 2
     return keys
 
 
-def _surveyed_floor(engine: Engine) -> int:
+def _scan_floor(engine: Engine) -> int:
     """Return a small engine's newest timestamp, or INFINITY if the engine is large or may be about to link files."""
     try:
         versions = list(islice(engine.keys(b"v", b"w"), _SURVEYED_MAX))
@@ -260,25 +260,25 @@ def _changed_spans(state: Reader, after: int, bound: int, start: bytes) -> Chang
                 return _EVERYTHING
             spans += _named(_decode_page(page), after, start, end)
             if len(spans) > 2 * SPANS_MAX:
-                spans = _joined(spans)
+                spans = _merge_spans(spans)
                 if len(spans) > SPANS_MAX:
                     end = min(end, spans[SPANS_MAX][0])
                     del spans[SPANS_MAX:]
             yield_point()
-    return Changed(start, end, _joined(spans))
+    return Changed(start, end, _merge_spans(spans))
 
 
-def _joined(spans: list[Bounds]) -> list[Bounds]:
+def _merge_spans(spans: list[Bounds]) -> list[Bounds]:
     spans.sort()  # this merges the already sorted pages
-    joined: list[Bounds] = []
-    for place, (start, end) in enumerate(spans):
-        if not joined or joined[-1][1] < start:
-            joined.append((start, end))
-        elif joined[-1][1] < end:
-            joined[-1] = (joined[-1][0], end)
-        if not place % KEYS_MAX:
+    merged: list[Bounds] = []
+    for index, (start, end) in enumerate(spans):
+        if not merged or merged[-1][1] < start:
+            merged.append((start, end))
+        elif merged[-1][1] < end:
+            merged[-1] = (merged[-1][0], end)
+        if not index % KEYS_MAX:
             yield_point()
-    return joined
+    return merged
 
 
 def _named(notes: Sequence[_Note], after: int, start: bytes, end: bytes) -> list[Bounds]:
@@ -286,4 +286,4 @@ def _named(notes: Sequence[_Note], after: int, start: bytes, end: bytes) -> list
     later = [note for note in notes if note[0] > after]
     keys = {key for _, some, _ in later for key in some if key < end and (key >= start or start.startswith(key))}
     spans = [span for _, _, some in later for span in some if span[0] < end and span[1] > start]
-    return sorted([(key, _behind(key)) for key in keys] + spans)
+    return sorted([(key, _prefix_upper_bound(key)) for key in keys] + spans)

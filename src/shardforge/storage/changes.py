@@ -86,13 +86,13 @@ class ChangeReader:
         found: list[tuple[bytes, Timestamp]] = []
         newest, oldest = mvcc.newest_suffix(until), mvcc.newest_suffix(self._after)
         last = b""
-        for looked, (engine_key, _) in enumerate(self.pairs(*mvcc.history_span(start, end), stubs=True)):
-            if not looked % mvcc.LOOKED_AT_ONCE:
+        for examined, (engine_key, _) in enumerate(self.pairs(*mvcc.history_span(start, end), stubs=True)):
+            if not examined % mvcc.LOOKED_AT_ONCE:
                 yield_point()
             key = mvcc.key_of(engine_key)
             if not start <= key < end:
                 continue
-            if last and key != last and (len(found) >= count_max or looked >= LOOKED_MAX):
+            if last and key != last and (len(found) >= count_max or examined >= LOOKED_MAX):
                 return found, key
             last = key
             if newest <= engine_key[-8:] < oldest:

@@ -21,10 +21,10 @@ def reading(path: Path) -> Check:
         try:
             with path.open("rb", buffering=0) as file:
                 file.seek(position)
-                found = len(file.read(size))
+                bytes_read = len(file.read(size))
         except FileNotFoundError:
             return 0, False
-        position += found
-        return found, found == size
+        position += bytes_read
+        return bytes_read, bytes_read == size
 
     return read

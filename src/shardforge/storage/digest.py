@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _VERSIONS: Final = b"v"
 _END: Final = b"\xff"
-_PAIRS_AT_ONCE: Final = 4096
+_BATCH_PAIRS: Final = 4096
 
 
 class Summary(NamedTuple):
@@ -84,7 +84,7 @@ def replicated(pairs: Sequence[Pair]) -> list[Pair]:
     return [pair for pair in pairs if not NOTES[0] <= pair[0] < NOTES[1]]
 
 
-def summary_of_copy(path: Path) -> Summary:
+def summarize_checkpoint(path: Path) -> Summary:
     """Summarize an engine's checkpoint by reading its files' blocks directly. Blocks. Raises StorageError."""
     from shardforge.storage.rocksdb.checkpoints import open_copy
     from shardforge.storage.sst.long_scans import pairs_between
@@ -92,9 +92,9 @@ def summary_of_copy(path: Path) -> Summary:
     copy, digester = open_copy(path), Digester()
     try:
         # The keys before the versions are read through the engine, which alone can resolve values stored in pieces.
-        for pairs in copy.engine.batches(b"", _VERSIONS, _PAIRS_AT_ONCE):
+        for pairs in copy.engine.batches(b"", _VERSIONS, _BATCH_PAIRS):
             digester.add(replicated(pairs))
-        for columns in pairs_between(copy, _VERSIONS, _END, _PAIRS_AT_ONCE):
+        for columns in pairs_between(copy, _VERSIONS, _END, _BATCH_PAIRS):
             digester.add_columns(columns)
     finally:
         copy.engine.close()

@@ -35,7 +35,7 @@ _PAIR_BYTES: Final = 2000
 _GUESS_MAX: Final = 1 << 16
 _VERSIONS_MAX: Final = 50_000
 """Maximum number of versions to count in one span for stretches that contain a single row."""
-_RARE: Final = 4
+_OUTLIERS_MAX: Final = 4
 """Rows with very many versions are outliers and count only once, unless the sample has more such rows than this."""
 _SUFFIX: Final = 8
 """The length of the suffix that follows the row's key in a version's key."""
@@ -87,30 +87,30 @@ def amount_of(parts: Sequence[Part], *, rough: bool = False, parts_in_all: int =
     return Amount(*(round(sum(one.amount[kind] * one.weight for one in samples)) for kind in range(3)))
 
 
-def cuts_of_span(engine: Engine, start: bytes, end: bytes, parts: int) -> list[bytes]:
+def split_keys_of_span(engine: Engine, start: bytes, end: bytes, parts: int) -> list[bytes]:
     """Return keys that split [start, end) into roughly equal parts, or none if the span is small."""
     samples = sorted(_samples(engine, start, end, None, _WIDTH // 2))
-    total, before = sum(one.amount.versions * one.weight for one in samples), 0.0
+    total, cumulative = sum(one.amount.versions * one.weight for one in samples), 0.0
     found: list[bytes] = []
     for one in samples:
-        if before and len(found) + 1 < parts and before >= total * (len(found) + 1) / parts:
+        if cumulative and len(found) + 1 < parts and cumulative >= total * (len(found) + 1) / parts:
             found.append(one.first[1:-_SUFFIX])
-        before += one.amount.versions * one.weight
+        cumulative += one.amount.versions * one.weight
     return found
 
 
 def _amount(pairs: Iterable[Pair], owns: Owns) -> Amount:
     rows = versions = size = 0
-    before = b""
+    previous_key = b""
     for number, (key, value) in enumerate(pairs, 1):
         if not number % ROWS:
             yield_point()
         if owns is None or owns(key[1:]):
             large = stub_of(value) if is_stub(value) else None
-            rows += key[:-_SUFFIX] != before and key[-1] & 1  # the newest version is not a tombstone
+            rows += key[:-_SUFFIX] != previous_key and key[-1] & 1  # the newest version is not a tombstone
             versions += 1
             size += len(key) + (len(value) if large is None else large.size)
-            before = key[:-_SUFFIX]
+            previous_key = key[:-_SUFFIX]
     return Amount(rows, versions, size)
 
 
@@ -134,35 +134,35 @@ def _samples(engine: Engine, start: bytes, end: bytes, owns: Owns, width: int) -
                     pairs[0][0],
                     next(engine.scan_stubs(stretch.start, stretch.end, reverse=True), pairs[-1])[0],
                 )
-                found = _Stretch(first, last + b"\x00", stretch.weight, _guess(first, pairs[-1][0], last))
+                found = _Stretch(first, last + b"\x00", stretch.weight, _guess_size(first, pairs[-1][0], last))
                 (single_rows if first[:-_SUFFIX] == last[:-_SUFFIX] else large).append(found)
             elif pairs:
                 samples.append(_Sample(pairs[0][0], _amount(pairs, owns), stretch.weight))
-        level = [half for stretch in _thinned(large, width) for half in _halves(stretch)]
+        level = [half for stretch in _subsample(large, width) for half in _halves(stretch)]
     for stretch in single_rows:
         versions = islice(engine.scan_stubs(stretch.start, stretch.end), _VERSIONS_MAX // len(single_rows) + _RUN)
-        weight = stretch.weight if len(single_rows) > _RARE else 1.0
+        weight = stretch.weight if len(single_rows) > _OUTLIERS_MAX else 1.0
         samples.append(_Sample(stretch.start, _amount(versions, owns), weight))
     return samples
 
 
-def _guess(first: bytes, near: bytes, last: bytes) -> float:
+def _guess_size(first: bytes, near: bytes, last: bytes) -> float:
     """Guess a stretch's size from the key range of its first pairs. The square root allows for uneven keys."""
     length = max(len(first), len(near), len(last))
     low, middle, high = (int.from_bytes(key[:-_SUFFIX].ljust(length, b"\x00")) for key in (first, near, last))
     return math.sqrt(max(1, min(_GUESS_MAX, (high - low) // (middle - low)))) if middle > low else 1.0
 
 
-def _thinned(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
+def _subsample(stretches: list[_Stretch], width: int) -> Iterator[_Stretch]:
     """Sample about `width` stretches to represent all, favouring those that appear to be large."""
     step = sum(stretch.weight * stretch.guess for stretch in stretches) / width if len(stretches) > width else 0.0
-    owed = step / 2
+    accumulated = step / 2
     for stretch in stretches:
         share = stretch.weight * stretch.guess
         if share >= step:
             yield stretch
-        elif (owed := owed + share) >= step:
-            owed -= step
+        elif (accumulated := accumulated + share) >= step:
+            accumulated -= step
             yield stretch._replace(weight=step / stretch.guess)
 
 
@@ -170,6 +170,6 @@ def _halves(stretch: _Stretch) -> tuple[_Stretch, _Stretch]:
     """Split a stretch of several rows at the first bit in which its first and last keys differ."""
     first, last = stretch.start, stretch.end
     at = next(at for at, (low, high) in enumerate(zip(first, last, strict=False)) if low != high)
-    below = (first[at] ^ last[at]).bit_length() - 1
-    middle = last[:at] + bytes((last[at] >> below << below,))
+    differing_bit = (first[at] ^ last[at]).bit_length() - 1
+    middle = last[:at] + bytes((last[at] >> differing_bit << differing_bit,))
     return stretch._replace(end=middle), stretch._replace(start=middle)

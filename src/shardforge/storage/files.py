@@ -172,11 +172,11 @@ class OsFiles:
 
     def discard(self, path: Path) -> None:
         """Remove a large file. A thread does the last close, which blocks while space is freed (40 ms for 64 MB)."""
-        held = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             self.remove(path)
         finally:
-            threading.Thread(target=os.close, args=(held,), name="discard").start()
+            threading.Thread(target=os.close, args=(descriptor,), name="discard").start()
 
     def sync_folder(self, path: Path) -> None:
         """Make the directory's entries durable."""
@@ -223,8 +223,8 @@ class OsFiles:
     def measure(self, path: Path) -> Measure:
         """Return the free and total space of the disk that holds a directory."""
         found = os.statvfs(path)
-        names_left = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
-        return Measure(found.f_bavail * found.f_frsize if names_left else 0, found.f_blocks * found.f_frsize)
+        has_inodes = not found.f_files or found.f_favail >= INODES_MIN  # some file systems do not count inodes
+        return Measure(found.f_bavail * found.f_frsize if has_inodes else 0, found.f_blocks * found.f_frsize)
 
     def lock(self, path: Path) -> int:
         """Lock a file, write the process id to it, and return its descriptor.

@@ -21,7 +21,7 @@ from shardforge.storage.hot_rows import HotRows
 
 GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
 """At this many gaps, adjacent ones are merged, and the least recently used are evicted down to half this number."""
-YOUNG_NOTES: Final = 4
+UNMERGED_NEWEST: Final = 4
 """This many of the newest gaps are never merged with their neighbours.
 
 A merged gap takes the later timestamp, so a reader with a slightly older snapshot could use neither part.
@@ -48,7 +48,7 @@ class Gaps:
     def __init__(self) -> None:
         self._gaps: list[Gap] = []
         self._starts: list[bytes] = []
-        self._notes = 0
+        self._clock = 0
         self.is_paused = False
         """Whether a thread is writing to the engine. No gap is recorded meanwhile."""
         self.hot_rows = HotRows()
@@ -59,8 +59,8 @@ class Gaps:
         gaps = self._gaps
         at = bisect_right(self._starts, start) - 1 if gaps else -1
         while 0 <= at < len(gaps) and gaps[at].start <= start < gaps[at].end and gaps[at].timestamp <= timestamp:
-            gaps[at].used, start = self._notes, gaps[at].end
-            if not self._join(at - 1):
+            gaps[at].used, start = self._clock, gaps[at].end
+            if not self._merge_next(at - 1):
                 at += 1
         return start
 
@@ -69,43 +69,43 @@ class Gaps:
         gaps = self._gaps
         at = bisect_left(self._starts, end) - 1 if gaps else -1
         while at >= 0 and end <= gaps[at].end and gaps[at].timestamp <= timestamp:
-            gaps[at].used, end = self._notes, gaps[at].start
-            self._join(at)
+            gaps[at].used, end = self._clock, gaps[at].start
+            self._merge_next(at)
             at -= 1
         return end
 
-    def _join(self, at: int) -> bool:
+    def _merge_next(self, at: int) -> bool:
         """Merge the gap at index `at` with the next one, if they are adjacent and neither is among the newest."""
         if at < 0 or at + 1 >= len(self._gaps):
             return False
         first, second = self._gaps[at], self._gaps[at + 1]
-        if first.end != second.start or max(first.noted, second.noted) > self._notes - YOUNG_NOTES:
+        if first.end != second.start or max(first.noted, second.noted) > self._clock - UNMERGED_NEWEST:
             return False
-        first.end, first.timestamp, first.used = second.end, max(first.timestamp, second.timestamp), self._notes
+        first.end, first.timestamp, first.used = second.end, max(first.timestamp, second.timestamp), self._clock
         del self._gaps[at + 1], self._starts[at + 1]
         return True
 
     def note(self, start: bytes, end: bytes, timestamp: int) -> None:
         """Record a span in which every key's newest version is a tombstone at or before `timestamp`."""
         gaps = self._gaps
-        first, behind = bisect_left(self._starts, start), bisect_left(self._starts, end)
+        first, stop = bisect_left(self._starts, start), bisect_left(self._starts, end)
         if first:
             start = max(start, gaps[first - 1].end)
-        if behind > first and gaps[behind - 1].end > end:
-            behind -= 1
-            end = gaps[behind].start
+        if stop > first and gaps[stop - 1].end > end:
+            stop -= 1
+            end = gaps[stop].start
         if start < end and not self.is_paused:
-            self._notes += 1
-            self._replace(first, behind, [Gap(start, end, timestamp, self._notes, self._notes)])
+            self._clock += 1
+            self._replace(first, stop, [Gap(start, end, timestamp, self._clock, self._clock)])
 
     def _replace(self, first: int, behind: int, gaps: list[Gap]) -> None:
         self._gaps[first:behind] = gaps
         self._starts[first:behind] = [gap.start for gap in gaps]
         if len(self._gaps) >= GAPS_MAX:
             for at in range(len(self._gaps) - 2, -1, -1):  # merge first, or a long scan evicts its own first gaps
-                self._join(at)
-            by_use = sorted([(gap.used, place) for place, gap in enumerate(self._gaps)])
-            self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[-GAPS_MAX // 2 :]])]
+                self._merge_next(at)
+            by_use = sorted([(gap.used, index) for index, gap in enumerate(self._gaps)])
+            self._gaps = [self._gaps[index] for index in sorted([index for _, index in by_use[-GAPS_MAX // 2 :]])]
             self._starts = [gap.start for gap in self._gaps]
 
     def wrote(self, writes: Iterable[tuple[bytes, bytes | None]]) -> None:

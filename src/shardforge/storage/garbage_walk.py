@@ -27,7 +27,7 @@ class GarbageWalk:
         self._horizon = horizon
         self._seen = mvcc.newest_suffix(horizon)
         self._walk = engine.walk(_VERSIONS_END)
-        self._here: bytes | None = None
+        self._next_key: bytes | None = None
         """The first engine key after the previous key's versions, if known."""
 
     def garbage_of(self, key: bytes) -> list[bytes]:
@@ -44,23 +44,23 @@ class GarbageWalk:
                 found = self._versions(thorough, start, end)
             finally:
                 thorough.close()
-                self._here = None
+                self._next_key = None
         assert found is not None, "a thorough walk never gives up"
         return found[1:] if found and mvcc.is_row(found[0]) else found
 
     def _versions(self, walk: Walk, start: bytes, end: bytes) -> list[bytes] | None:
         """Return the keys in a span, or None if the iterator gives up. A key adjacent to the last one needs no seek."""
-        here = self._here
-        if here is None or here < start:
+        current = self._next_key
+        if current is None or current < start:
             walk.seek(start, end, False)
-            here = walk.key()
+            current = walk.key()
         found: list[bytes] = []
-        while here is not None and here < end:
-            found.append(here)
+        while current is not None and current < end:
+            found.append(current)
             walk.next()
-            here = walk.key()
-        self._here = here
-        return None if here is None and walk.gave_up() else found
+            current = walk.key()
+        self._next_key = current
+        return None if current is None and walk.gave_up() else found
 
     def close(self) -> None:
         """Release the iterator."""

@@ -24,27 +24,27 @@ class HotRows:
     """The hot rows of one shard, keyed by the position from which a scan reached them."""
 
     def __init__(self) -> None:
-        self._notes: dict[bytes, tuple[bytes, int]] = {}
+        self._entries: dict[bytes, tuple[bytes, int]] = {}
 
     def note(self, key: bytes, end: bytes) -> None:
         """Record that the last key before `end` has many versions."""
-        if len(self._notes) >= ROWS_MAX:
-            self._notes = {}
+        if len(self._entries) >= ROWS_MAX:
+            self._entries = {}
         if max(len(key), len(end)) <= _KEY_BYTES_MAX:
-            self._notes[end] = key, USES_MAX
+            self._entries[end] = key, USES_MAX
 
     def before(self, end: bytes) -> bytes | None:
         """Return the hot row that was the last key before `end`, if one is recorded."""
-        found = self._notes.get(end) if self._notes else None
+        found = self._entries.get(end) if self._entries else None
         if found is None:
             return None
         key, uses = found
         if uses > 1:
-            self._notes[end] = key, uses - 1
+            self._entries[end] = key, uses - 1
         else:
-            del self._notes[end]
+            del self._entries[end]
         return key
 
     def forget(self, end: bytes) -> None:
         """Drop an entry that turned out to be useless."""
-        self._notes.pop(end, None)
+        self._entries.pop(end, None)

@@ -17,13 +17,13 @@ from shardforge.storage.layout import check_free
 _FILE: Final = "cluster/join.token"
 
 
-def kept_token(files: Files, path: Path, new: str, address: str) -> str:
+def load_or_store_token(files: Files, path: Path, new: str, address: str) -> str:
     """Return the token stored by an earlier start at this address, or store and return `new`. Raises StorageError."""
     try:
         check_free(files, path)
         with suppress(FileNotFoundError):
-            token, _, kept_address = files.read(path / _FILE).decode(errors="replace").partition(" ")
-            if kept_address == address:  # a copy of the directory at another address is a different node
+            token, _, stored_address = files.read(path / _FILE).decode(errors="replace").partition(" ")
+            if stored_address == address:  # a copy of the directory at another address is a different node
                 return token
         for folder in (path, (path / _FILE).parent):
             make_durable_folder(files, folder)
@@ -33,7 +33,7 @@ def kept_token(files: Files, path: Path, new: str, address: str) -> str:
     return new
 
 
-def forget_token(files: Files, path: Path) -> None:
+def remove_token(files: Files, path: Path) -> None:
     """Remove the token, if there is one."""
     with suppress(OSError):  # a directory with an identity never reads it
         files.remove(path / _FILE)

@@ -51,7 +51,7 @@ Since format 2, metadata.toml names the engine's directory, and logs record wher
 CLUSTER_FILE: Final = "cluster/cluster.toml"
 _KEY_FILE: Final = "cluster/key.toml"
 LOCK_FILE: Final = "cluster/lock"
-_OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
+_EXPECTED_ENTRIES: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
 _COPY: Final = ".copy"
 _CHECKSUM: Final = b"checksum = "
@@ -124,9 +124,9 @@ class DataDirectory:
         """Messages about corruption that was repaired from a redundant copy without data loss, oldest first."""
         self._lock = lock
         self.files = files
-        self._writing = RLock()
+        self._write_lock = RLock()
         """Held while a file and its copy are being written."""
-        self._known: dict[Path, bytes] = {}
+        self._last_contents: dict[Path, bytes] = {}
         """The last known contents of each file, for repair if both the file and its copy are corrupt."""
 
     @classmethod
@@ -287,7 +287,7 @@ class DataDirectory:
 
     def write_version(self, version: VersionState) -> None:
         """Store the cluster version. Releases that do not support the pinned version then reject the directory."""
-        with self._writing:
+        with self._write_lock:
             self.write_own_ids(*self.own_ids, version, founder=self.node.founder)
 
     def write_own_ids(self, node_id: int, cluster_id: str, version: VersionState, *, founder: bool = False) -> None:
@@ -296,9 +296,9 @@ class DataDirectory:
         state: dict[str, Value] = {"cluster_version": int(version.version), "pinned_at": version.pinned_at}
         self._write(self._node_file, ids | state, int(version.pinned))
 
-    def found_no_more(self) -> None:
+    def clear_founder(self) -> None:
         """Clear the founder flag. The cluster now assigns the shards, so a start without any does not create them."""
-        with self._writing:
+        with self._write_lock:
             if self._read(self._node_file).get("founder", 1):
                 self.write_own_ids(*self.own_ids, self.version)
 
@@ -310,16 +310,16 @@ class DataDirectory:
 
     def retire(self) -> Path:
         """Move everything except `logs/` into `former/`, leaving an uninitialized directory. Return the destination."""
-        kept = self.path / "former" / unpatched.uuid4().hex[:8]
+        destination = self.path / "former" / unpatched.uuid4().hex[:8]
         try:
-            make_durable_folder(self.files, kept)
+            make_durable_folder(self.files, destination)
             entries = [one for one in self.files.entries(self.path) if one.name not in ("logs", "former", "lost+found")]
             for entry in sorted(entries, key=lambda entry: entry.name == "cluster"):  # move the identity last
-                self.files.rename(entry, kept / entry.name)
+                self.files.rename(entry, destination / entry.name)
             self.files.sync_folder(self.path)
         except OSError as error:
             raise failure(error, f'put data directory "{self.path}" aside') from error
-        return kept
+        return destination
 
     def write_identity(self, identity: ClusterIdentity) -> None:
         """Replace cluster.toml."""
@@ -349,11 +349,11 @@ class DataDirectory:
         draft, data = self.draft_shard(metadata)
         self.files.make_folder(data)
         RaftLog.open(draft.wal, self.files).close()  # only a shard that lost its files then lacks a log
-        self.place_shard(metadata.id)
+        self.publish_shard(metadata.id)
         return folder
 
     def draft_shard(self, metadata: ShardMetadata) -> tuple[ShardFolder, Path]:
-        """Start to create a shard. The caller creates the returned engine directory, and then calls `place_shard`."""
+        """Start to create a shard. The caller creates the returned engine directory, and then calls `publish_shard`."""
         draft = ShardFolder(self.shard(metadata.id).path.with_suffix(".draft"))
         self._remove_leftover(draft.path)
         for path in (draft.path, draft.wal):
@@ -361,7 +361,7 @@ class DataDirectory:
         self._write_metadata(draft, replace(metadata, data=DATA))
         return draft, draft.path / DATA
 
-    def place_shard(self, shard_id: int) -> None:
+    def publish_shard(self, shard_id: int) -> None:
         """Rename a drafted shard, whose contents must be durable, to its final name."""
         path = self.shard(shard_id).path
         draft = path.with_suffix(".draft")
@@ -387,11 +387,11 @@ class DataDirectory:
         """Move a corrupt shard, whose engine and log are closed, to `damaged/` for inspection. Return its new path."""
         return put_aside(self.files, self.shard(shard_id).path, self.path / FOLDER, reason)
 
-    def keep_damaged(self, shard_id: int, folder: Path, reason: str) -> None:
+    def preserve_damaged(self, shard_id: int, folder: Path, reason: str) -> None:
         """Hard-link the files of a shard's directory into `damaged/` for inspection. They may remain in use."""
         link_aside(self.files, folder, self.path / FOLDER, f"shard_{shard_id:03d}.{folder.name}", reason)
 
-    def forget_damaged(self) -> None:
+    def delete_damaged(self) -> None:
         """Delete the preserved files of corrupt shards."""
         shrink(self.files, self.path / FOLDER, 0)
 
@@ -439,8 +439,8 @@ class DataDirectory:
         Afterwards, releases that support only earlier formats reject the shard.
         """
         path = self.shard(shard_id).path
-        if begun := interrupted(self.files, path):
-            self.use_folder(path / begun, installing=True)
+        if interrupted_name := interrupted(self.files, path):
+            self.use_folder(path / interrupted_name, installing=True)
         metadata = self.read_metadata(shard_id)
         if metadata.data != DATA:
             put_in_place(self.files, path / metadata.data)
@@ -470,15 +470,15 @@ class DataDirectory:
 
     def _read(self, path: Path) -> dict[str, Any]:
         try:
-            return self._parsed(path)
+            return self._read_verified(path)
         except DamageError as error:
             copy = path.with_name(path.name + _COPY)
             try:
-                found = self._parsed(copy)
+                found = self._read_verified(copy)
             except DamageError:
-                return self._remembered(path, error)
+                return self._restore_from_memory(path, error)
             if self._lock >= 0:  # without the lock, another process may be writing here
-                self._keep(path, self.files.read(copy))
+                self._write_file(path, self.files.read(copy))
                 self.repaired.append(f"{error.message}. It was restored from its copy")
             return found
 
@@ -486,31 +486,31 @@ class DataDirectory:
         is_there = self.files.exists(path) or self.files.exists(path.with_name(path.name + _COPY))
         return self._read(path) if is_there else {}
 
-    def _remembered(self, path: Path, error: DamageError) -> dict[str, Any]:
+    def _restore_from_memory(self, path: Path, error: DamageError) -> dict[str, Any]:
         """Rewrite a corrupt file and its corrupt copy from memory. Raise `error` if it was never read."""
-        known = self._known.get(path)
+        known = self._last_contents.get(path)
         if known is None or not self.files.exists(path.parent):
             raise error from None
-        self._keep(path, known)
-        self._keep(path.with_name(path.name + _COPY), known)
+        self._write_file(path, known)
+        self._write_file(path.with_name(path.name + _COPY), known)
         self.repaired.append(f"{error.message}. So was its copy. Both were rewritten")
-        return self._parsed(path)
+        return self._read_verified(path)
 
     def _check(self, path: Path) -> int:
         copy = path.with_name(path.name + _COPY)
-        with self._writing:
+        with self._write_lock:
             if "checksum" not in self._read(path):  # written by the first release
-                self._keep_both(path, self.files.read(path))
+                self._write_with_copy(path, self.files.read(path))
             try:
-                self._parsed(copy)
+                self._read_verified(copy)
             except DamageError as error:
                 was_there = self.files.exists(copy)  # a crash between the two writes can leave it missing
-                self._keep(copy, self.files.read(path))
+                self._write_file(copy, self.files.read(path))
                 if was_there:
                     self.repaired.append(f"{error.message}. It was rewritten")
             return self.files.status(path).size + self.files.status(copy).size
 
-    def _parsed(self, path: Path) -> dict[str, Any]:
+    def _read_verified(self, path: Path) -> dict[str, Any]:
         try:
             data = self.files.read(path)
             found = _parse(data.decode())
@@ -521,16 +521,16 @@ class DataDirectory:
         except ValueError as error:  # TOML and UTF-8 errors alike
             raise DamageError(f'"{path}" is corrupt: {error}') from error
         if "checksum" in found:
-            whole = found["checksum"] == crc32c(data[: data.rfind(_CHECKSUM)])
+            is_intact = found["checksum"] == crc32c(data[: data.rfind(_CHECKSUM)])
         else:
-            whole = self._never_had_checksum(path, data)
-        if not whole:
+            is_intact = self._never_had_checksum(path, data)
+        if not is_intact:
             raise DamageError(f'"{path}" is corrupt: wrong checksum')
         version = found.get("format_version")
         if not isinstance(version, int) or version < 1:
             raise DamageError(f'"{path}" is corrupt: it has no format version')
         if self._lock >= 0:
-            self._known[path] = data
+            self._last_contents[path] = data
         if version > FORMAT_VERSION:
             raise StorageError(
                 f'data directory "{self.path}" has format {version},'
@@ -550,16 +550,16 @@ class DataDirectory:
             return isinstance(error, FileNotFoundError)
 
     def _write(self, path: Path, values: Mapping[str, Value], version: int = 1) -> None:
-        with self._writing:
-            self._keep_both(path, as_toml({"format_version": version, **values}))
+        with self._write_lock:
+            self._write_with_copy(path, as_toml({"format_version": version, **values}))
 
-    def _keep_both(self, path: Path, content: bytes) -> None:
+    def _write_with_copy(self, path: Path, content: bytes) -> None:
         """Write a file and its copy, with a checksum appended."""
-        data = self._known[path] = content + _CHECKSUM + b"%d\n" % crc32c(content)
-        self._keep(path, data)
-        self._keep(path.with_name(path.name + _COPY), data)
+        data = self._last_contents[path] = content + _CHECKSUM + b"%d\n" % crc32c(content)
+        self._write_file(path, data)
+        self._write_file(path.with_name(path.name + _COPY), data)
 
-    def _keep(self, path: Path, data: bytes) -> None:
+    def _write_file(self, path: Path, data: bytes) -> None:
         try:
             write_whole(self.files, path, data)
         except OSError as error:
@@ -580,7 +580,7 @@ def check_free(files: Files, path: Path) -> None:
     """Verify that a directory without an identity contains only what an interrupted first start could leave."""
     if files.exists(path) and not files.status(path).is_folder:
         raise _refusal(path, "is not a directory")
-    if {entry.name for entry in matching(files, path, "*")} - _OURS:
+    if {entry.name for entry in matching(files, path, "*")} - _EXPECTED_ENTRIES:
         raise _refusal(path, "is not empty, and not a ShardForge data directory")
     if matching(files, path / "shards", "shard_*[0-9]"):
         raise StorageError(f'data directory "{path}" has shards, but "{CLUSTER_FILE}" is missing', "XX001")

@@ -16,14 +16,14 @@ from shardforge.storage.files import OS_FILES, Files
 from shardforge.storage.layout import CLUSTER_FILE, ClusterIdentity, DataDirectory
 from shardforge.versions import NEWEST, OLDEST, VersionState
 
-_ALONE: Final = "Restore a backup into a new data directory: shardforge restore"
-_OF_SEVERAL: Final = (
+_SINGLE_NODE_HINT: Final = "Restore a backup into a new data directory: shardforge restore"
+_MULTI_NODE_HINT: Final = (
     "The other nodes have the data. Start this one with an empty data directory and --join HOST:PORT,"
     " then forget the old one: shardforge cluster decommission --node N"
 )
 
 
-def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files = OS_FILES) -> str:
+def rebuild_identity(path: Path, cluster_name: str, node_id: int, files: Files = OS_FILES) -> str:
     """Rebuild whichever file is corrupt, and return a description, or "" if neither is. Blocks.
 
     `node_id` is the configured id, or 0.
@@ -33,24 +33,24 @@ def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files
     """
     if not files.exists(path / CLUSTER_FILE):
         return ""  # a first start or a lost identity, which `DataDirectory.open` distinguishes
-    looking = DataDirectory(path, -1, files)
-    cluster, cluster_damage = _read(lambda: looking.identity)
-    own, own_damage = _read(lambda: looking.own_ids)
+    unlocked = DataDirectory(path, -1, files)
+    cluster, cluster_damage = _read(lambda: unlocked.identity)
+    own_ids, own_damage = _read(lambda: unlocked.own_ids)
     damage = cluster_damage or own_damage
     if damage is None:
         return ""
-    replicas = _replicas(looking)
+    replicas = _replicas(unlocked)
     if len(replicas) > 1:
-        raise DamageError(damage.message, detail="Its copy is corrupt too.", hint=_OF_SEVERAL)
+        raise DamageError(damage.message, detail="Its copy is corrupt too.", hint=_MULTI_NODE_HINT)
     directory = DataDirectory.take(path, files)
     try:
-        if own is not None:
-            directory.write_identity(ClusterIdentity(own[1], cluster_name, (own[0],)))
+        if own_ids is not None:
+            directory.write_identity(ClusterIdentity(own_ids[1], cluster_name, (own_ids[0],)))
         elif cluster is not None:
             unknown = VersionState(OLDEST, NEWEST)  # safe either way, until the meta shard supplies the version
             directory.write_own_ids(node_id or next(iter(replicas), 1), cluster.cluster_id, unknown)
         else:
-            raise DamageError(damage.message, detail="So are its copy and node.toml.", hint=_ALONE)
+            raise DamageError(damage.message, detail="So are its copy and node.toml.", hint=_SINGLE_NODE_HINT)
     finally:
         directory.close()
     return f"{damage.message}. So was its copy. Both were rebuilt from other files"

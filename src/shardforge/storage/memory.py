@@ -55,14 +55,14 @@ class MemorySnapshot:
         """Iterate over the span's pairs in forward or reverse key order."""
         size = 1
         while start < end:
-            chunk, edge = self._chunk(start, end, reverse=reverse, size=size)
+            chunk, last_key = self._chunk(start, end, reverse=reverse, size=size)
             yield from chunk
-            if edge is None:
+            if last_key is None:
                 return
             if reverse:
-                end = edge
+                end = last_key
             else:
-                start = edge + b"\x00"
+                start = last_key + b"\x00"
             size = _SCAN_CHUNK
 
     @property
@@ -75,16 +75,16 @@ class MemorySnapshot:
         pairs, undo = self._pairs, self.undo
         with self._engine.lock:
             keys = list(islice(_between(pairs, start, end, reverse=reverse), size))
-            edge = keys[-1] if len(keys) == size else None
-            if edge is not None:
-                start, end = (edge, end) if reverse else (start, edge + b"\x00")
+            last_key = keys[-1] if len(keys) == size else None
+            if last_key is not None:
+                start, end = (last_key, end) if reverse else (start, last_key + b"\x00")
             if undo:
                 merged = {*keys, *_between(undo, start, end, reverse=False)}
                 keys = sorted(merged, reverse=reverse)
             if self._engine.spoiled:
                 self._engine.check_readable(*keys)
             chunk = [(key, undo[key] if key in undo else pairs[key]) for key in keys]
-        return [pair for pair in chunk if pair[1] is not None], edge
+        return [pair for pair in chunk if pair[1] is not None], last_key
 
     def close(self) -> None:
         """Stop saving replaced values for this snapshot."""
@@ -158,7 +158,7 @@ class MemoryEngine:
         self._snapshots: weakref.WeakSet[MemorySnapshot] = weakref.WeakSet()
         self._closed = False
         self._batches = 0
-        self._tallied: tuple[tuple[bytes, bytes, int], dict[bytes, int]] | None = None
+        self._tally_cache: tuple[tuple[bytes, bytes, int], dict[bytes, int]] | None = None
         """The cached result of the last tally, keyed by its span and the number of batches written before it."""
         self.damage: DamageError | None = None
         """The first corruption that any reader has detected."""
@@ -403,7 +403,7 @@ class MemoryEngine:
             self.spoiled, other.spoiled = other.spoiled, self.spoiled
             self.damage, other.damage = other.damage, self.damage
             self.compacted_damage = other.compacted_damage
-            self._tallied = other._tallied = None
+            self._tally_cache = other._tally_cache = None
             self.is_showing = other.is_showing = False
 
     def checks(self) -> Iterator[Check]:
@@ -434,13 +434,13 @@ class MemoryEngine:
 
     def tally(self, accounts: Sequence[bytes], start: bytes, end: bytes) -> Tally:
         """Return the bytes that the versions of each account take, by scanning them."""
-        asked, known = (start, end, self._batches), self._tallied
-        if known is None or known[0] != asked:
-            known = asked, {}
+        cache_key, cached = (start, end, self._batches), self._tally_cache
+        if cached is None or cached[0] != cache_key:
+            cached = cache_key, {}
             for key, value in self.scan(b"v" + start, b"v" + end):
-                count_pair(known[1], key, len(key) + len(value))
-            self._tallied = known
-        return Tally([known[1].get(account, 0) for account in accounts], True)
+                count_pair(cached[1], key, len(key) + len(value))
+            self._tally_cache = cached
+        return Tally([cached[1].get(account, 0) for account in accounts], True)
 
     def share_before(self, key: bytes) -> float:
         """Return the fraction of the keys that precede `key`."""

@@ -50,7 +50,7 @@ APPLIED_KEY: Final = b"a"
 _DESCRIPTION_KEY: Final = b"d"
 DIRT: Final = (b"e", b"f")
 """The engine span of the dirty prefixes, under which user keys may have garbage."""
-_KEPT_KEY: Final = b"k"
+_GC_THRESHOLD_KEY: Final = b"k"
 LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 FRAGMENTS: Final = (b"p", b"q")
@@ -153,7 +153,7 @@ def versions_of(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     return b"v" + start, b"v" + end
 
 
-def everything_of(start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+def all_spans_of(start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
     """Return the engine spans that hold all data of the keys in [start, end)."""
     return [(kind + start, kind + end) for kind in KINDS]
 
@@ -197,7 +197,7 @@ def put_description(data: bytes) -> Write:
 
 def put_gc_threshold(timestamp: int) -> Write:
     """Return the write for the GC threshold, below which versions may have been collected."""
-    return _KEPT_KEY, _pack_u64(timestamp)
+    return _GC_THRESHOLD_KEY, _pack_u64(timestamp)
 
 
 def put_membership(data: bytes) -> Write:
@@ -288,7 +288,7 @@ def description(reader: Reader) -> bytes | None:
 
 def gc_threshold(reader: Reader) -> Timestamp:
     """Return the timestamp below which versions may have been collected, or 0 if none were."""
-    data = reader.get(_KEPT_KEY)
+    data = reader.get(_GC_THRESHOLD_KEY)
     return Timestamp(0) if data is None else as_gc_threshold(data)
 
 
@@ -341,11 +341,11 @@ def scan(reader: Reader, start: bytes, end: bytes, timestamp: int) -> Iterator[t
 
     This works on any reader, and steps over every version. Transactions use `version_scan` instead.
     """
-    seen, done = newest_suffix(timestamp), b""
+    visible_suffix, last_key = newest_suffix(timestamp), b""
     for engine_key, value in _suffixed_pairs(reader, b"v", start, end, reverse=False):
         key, suffix = engine_key[1:-8], engine_key[-8:]
-        if key != done and suffix >= seen and start <= key < end:
-            done = key
+        if key != last_key and suffix >= visible_suffix and start <= key < end:
+            last_key = key
             if is_row(engine_key):
                 yield key, (_TOP - _unpack_u64(suffix)[0]) >> 1, value
 
@@ -358,27 +358,27 @@ def newest_suffix(timestamp: int) -> bytes:
 def portion(rows: Iterator[Pair], rows_max: int) -> tuple[list[Pair], bool]:
     """Take up to `rows_max` rows from a scan, or fewer if they are large. Also return whether there may be more."""
     found: list[Pair] = []
-    left = PORTION_BYTES
+    bytes_left = PORTION_BYTES
     for row in rows:
         found.append(row)
-        left -= len(row[1])
-        if left < 0 or len(found) >= rows_max:
+        bytes_left -= len(row[1])
+        if bytes_left < 0 or len(found) >= rows_max:
             return found, True
         if not len(found) % ROWS:
             yield_point()
     return found, False
 
 
-def count_seen(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:
+def count_visible(engine_keys: Sequence[bytes], timestamp: int, last: bytes) -> tuple[int, bytes]:
     """Count the rows among these versions that are visible at `timestamp`, for one batch of a longer scan.
 
     `engine_keys` must be in order. A key's versions can span two batches, so this also returns the last key whose
     visible version was found. Pass it as `last` in the next call.
     """
-    seen, count = _pack_u64(_TOP - (timestamp << 1 | 1)), 0
+    visible_suffix, count = _pack_u64(_TOP - (timestamp << 1 | 1)), 0
     for engine_key in engine_keys:
         key, suffix = engine_key[:-8], engine_key[-8:]
-        if key != last and suffix >= seen:
+        if key != last and suffix >= visible_suffix:
             last = key
             count += suffix[-1] & 1  # the suffix is complemented, so even means tombstone
     return count, last
@@ -394,9 +394,9 @@ def version_portions(reader: Reader, start: bytes, end: bytes, after: int, until
     pairs = _suffixed_pairs(reader, b"v", start, end, reverse=False)
     more = True
     while more:
-        some, more = portion(pairs, LOOKED_AT_ONCE)
+        batch, more = portion(pairs, LOOKED_AT_ONCE)
         found: list[Version] = []
-        for engine_key, value in some:
+        for engine_key, value in batch:
             packed = _TOP - _unpack_u64(engine_key[-8:])[0]
             if after < packed >> 1 <= until and start <= engine_key[1:-8] < end:
                 found.append(Version(engine_key[1:-8], packed >> 1, None if packed & 1 else value))
@@ -475,7 +475,7 @@ def all_pairs(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
     return [pair for pair in pairs if newest <= pair[0][-8:] < oldest]
 
 
-def remembered_deletion(engine_key: bytes, since: int) -> Write | None:
+def deletion_record_write(engine_key: bytes, since: int) -> Write | None:
     """If a garbage collected version is a tombstone later than `since`, return the write of its deletion record."""
     if engine_key[:1] != b"v" or engine_key[-1] & 1:
         return None
@@ -497,7 +497,7 @@ def deletions(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
     ]
 
 
-def forgotten_deletions(pairs: Iterable[Pair], since: int) -> list[bytes]:
+def expired_deletions(pairs: Iterable[Pair], since: int) -> list[bytes]:
     """Return the engine keys of the deletion records at or before `since`, or of all of them if `since` is 0."""
     return [key for key, value in pairs if not since or _unpack_u64(value)[0] <= since]
 
@@ -537,27 +537,27 @@ def garbage(
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []
-    current, settled = b"", False
-    looked = retained = replaced_at = 0
+    current, found_visible = b"", False
+    examined = retained = replaced_at = 0
     for engine_key, _ in _suffixed_pairs(reader, b"v", start, end, reverse=False):
         key = engine_key[1:-8]
         if key != current:
-            if looked >= pairs_max and current:
-                return Garbage(keys, key, retained, looked)
-            current, settled, replaced_at = key, False, 0
-        looked += 1
-        if run_preemptible and not looked % LOOKED_AT_ONCE:
+            if examined >= pairs_max and current:
+                return Garbage(keys, key, retained, examined)
+            current, found_visible, replaced_at = key, False, 0
+        examined += 1
+        if run_preemptible and not examined % LOOKED_AT_ONCE:
             yield_point()
         if not start <= key < end:
             continue
         if replaced_at:
             retained = max(retained, replaced_at)
         if engine_key[-8:] >= visible:
-            if settled or not engine_key[-1] & 1:
+            if found_visible or not engine_key[-1] & 1:
                 keys.append(engine_key)
-            settled = True
+            found_visible = True
         elif until > horizon and seen_by(engine_key, until):
             replaced_at = (_TOP - _unpack_u64(engine_key[-8:])[0]) >> 1
             if not is_row(engine_key):
                 retained = max(retained, replaced_at)
-    return Garbage(keys, None, retained, looked)
+    return Garbage(keys, None, retained, examined)

@@ -36,7 +36,7 @@ def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, s
     """Return the newest timestamps of as many leading `keys` as possible, and append their values to `values`."""
     end = mvcc.history_span(b"", max(keys) + b"\x00")[1]
     walk = engine.walk(end)
-    key_here, value_here, step = walk.key, walk.value, walk.next
+    current_key, current_value, step = walk.key, walk.value, walk.next
     found: list[int] = []
     here: bytes | None = None
     try:
@@ -44,14 +44,14 @@ def _newest(engine: Engine, keys: Sequence[bytes], values: list[bytes] | None, s
             prefix, steps = b"v" + key, 0
             while here is not None and here < prefix and steps < STEPS_BEFORE_SEEK:
                 step()
-                here, steps = key_here(), steps + 1
+                here, steps = current_key(), steps + 1
             if here is None or not steps or here < prefix:  # only a step from a smaller key finds the newest version
                 walk.seek(prefix, end, False)
-                here = key_here()
+                here = current_key()
             if here is None or here[:-8] != prefix or not mvcc.is_row(here) or size <= 0:
                 break
             if values is not None:
-                value: bytes = value_here()
+                value: bytes = current_value()
                 if is_stub(value):
                     break
                 values.append(value)
@@ -73,10 +73,10 @@ def first_times(engine: Engine, start: bytes, end: bytes, count: int) -> dict[by
     try:
         walk.seek(low, high, False)
         for _ in range(count):
-            here: bytes | None = walk.key()
-            if here is None or here >= high:
+            current: bytes | None = walk.key()
+            if current is None or current >= high:
                 break
-            found.setdefault(mvcc.key_of(here), mvcc.time_of(here, b""))
+            found.setdefault(mvcc.key_of(current), mvcc.time_of(current, b""))
             walk.next()
         return found
     finally:
@@ -91,20 +91,20 @@ def first_intents(engine: Engine, start: bytes, end: bytes, count: int, size: in
     """
     high = b"i" + end
     walk = engine.walk(high)
-    key_here, value_here, step = walk.key, walk.value, walk.next
+    current_key, current_value, step = walk.key, walk.value, walk.next
     found: list[Pair] = []
     try:
         walk.seek(b"i" + start, high, False)
         while len(found) < count and size > 0:
-            here: bytes | None = key_here()
-            if here is None and walk.gave_up():
+            current: bytes | None = current_key()
+            if current is None and walk.gave_up():
                 break
-            if here is None or here >= high:
+            if current is None or current >= high:
                 return found, end
-            data: bytes = value_here()
+            data: bytes = current_value()
             if is_stub(data):
                 break
-            found.append((here[1:], data))
+            found.append((current[1:], data))
             size -= len(data)
             step()
         return found, found[-1][0] + b"\x00" if found else start

@@ -28,7 +28,7 @@ from shardforge.storage.batches import Versions
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). (0, None) means that the key has no version."""
 
-_FREED_AT_ONCE: Final = 4
+_FREED_PER_CALL: Final = 4
 ABSENT: Final[Entry] = (0, None)
 _ENTRY_OVERHEAD: Final = 200
 """Bytes of two dictionary slots, a tuple and two bytes objects."""
@@ -59,7 +59,7 @@ class CacheMemory:
         """Rotate the generations of all caches, evicting the old ones. Called when the young ones are full."""
         self.filled = 0
         for cache in self._caches:
-            self._doom(cache.old)
+            self._queue_for_free(cache.old)
             cache.old, cache.young = cache.young, KeyTable()
             cache.old_accounts, cache.young_accounts = cache.young_accounts, set()
 
@@ -67,20 +67,20 @@ class CacheMemory:
         """Evict all entries of a cache. The size of its young entries is estimated from the average over all caches."""
         if cache.young:
             self.filled -= self.filled * len(cache.young) // sum([len(each.young) for each in self._caches])
-        self._doom(cache.young)
-        self._doom(cache.old)
+        self._queue_for_free(cache.young)
+        self._queue_for_free(cache.old)
 
-    def _doom(self, entries: KeyTable[Entry]) -> None:
+    def _queue_for_free(self, entries: KeyTable[Entry]) -> None:
         self._doomed += [part for part in entries.parts() if part]
 
     def free_later(self) -> None:
         """Free a few evicted entries. This frees them faster than new entries are added."""
-        doomed = self._doomed
-        if doomed:
-            last = doomed[-1]
-            for _ in range(_FREED_AT_ONCE):
+        evicted = self._doomed
+        if evicted:
+            last = evicted[-1]
+            for _ in range(_FREED_PER_CALL):
                 if not last:
-                    doomed.pop()
+                    evicted.pop()
                     break
                 last.popitem()
 
@@ -127,10 +127,10 @@ class NewestCache:
             account = account_of(key)
             if account not in self.young_accounts and account not in self.old_accounts:
                 continue
-            known = self.young.get(key) or self.old.pop(key)
-            if known is not None and timestamp < known[0]:
-                self._add(key, known)
-            elif known is not None or adds:
+            cached = self.young.get(key) or self.old.pop(key)
+            if cached is not None and timestamp < cached[0]:
+                self._add(key, cached)
+            elif cached is not None or adds:
                 self._add(key, (timestamp, value))
 
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:

@@ -54,9 +54,9 @@ class FileBudget(NamedTuple):
 
     def warning(self, shards: int) -> str:
         """Return the log message for a node that is near or beyond its maximum."""
-        follows = "it accepts no more" if shards >= self.shards else "soon it will accept no more"
+        consequence = "it accepts no more" if shards >= self.shards else "soon it will accept no more"
         room = f"its limit of {self.limit} open files has room for {self.shards}"
-        return f"this node has {shards} shards, and {room}: {follows}, and its shards then cannot split. {REMEDY}"
+        return f"this node has {shards} shards, and {room}: {consequence}, and its shards then cannot split. {REMEDY}"
 
 
 def budget_of(limit: int, clients: int) -> FileBudget:
@@ -78,7 +78,7 @@ class FilePool:
         self.left = self._size = size
         self._lock = Lock()
 
-    def take_for_shard(self, files: int) -> int:
+    def reserve_for_shard(self, files: int) -> int:
         """Reserve descriptors for a shard that has `files` data files, and return the number reserved.
 
         Each shard gets enough to double its files. The first few shards to be opened also get enough to grow from empty

@@ -37,19 +37,19 @@ def read_past(rows: Rows, start: bytes, end: bytes, rows_max: int) -> tuple[list
             found.append(row)  # noqa: PERF402 - keep the rows read before an error
     except DamageError:
         at = found[-1][0] + b"\x00" if found else start
-        resume, after = _readable_from(rows, at, end)
+        resume, after = _find_readable(rows, at, end)
         return found, Gap(at, found[-1] if found else None, after), resume
     return found, None, found[-1][0] + b"\x00" if len(found) == rows_max else end
 
 
-def _readable_from(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | None]:
+def _find_readable(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | None]:
     """Return a key after `start` from which rows are readable, and the first such row. The key is `end` if none is."""
     width = max(len(start), len(end)) + EXTRA_BYTES
     bad, last = _number(start, width), _number(end, width)
     first, step = bad, 1
     good, row = last, None
     while first + step < last:
-        found = _readable(rows, _key(first + step, width))
+        found = _probe(rows, _key(first + step, width))
         if found is not None:
             good, row = first + step, next(iter(found), None)
             break
@@ -57,7 +57,7 @@ def _readable_from(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | N
         step *= 2
     while good - bad > 1:
         middle = (good + bad) // 2
-        found = _readable(rows, _key(middle, width))
+        found = _probe(rows, _key(middle, width))
         if found is None:
             bad = middle
         else:
@@ -65,7 +65,7 @@ def _readable_from(rows: Rows, start: bytes, end: bytes) -> tuple[bytes, Row | N
     return (end if good == last else _key(good, width)), row
 
 
-def _readable(rows: Rows, start: bytes) -> list[Row] | None:
+def _probe(rows: Rows, start: bytes) -> list[Row] | None:
     """Return a list with the first row from `start`, if there is one. Return None if it cannot be read."""
     try:
         return list(islice(rows(start), 1))

@@ -37,7 +37,7 @@ def machine_directory(folder: Path) -> Path:
     return folder if number_of(folder) == 1 else folder.parent
 
 
-def further_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
+def additional_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
     """Return the directories of the additional processes that have joined a cluster, by number. Raises StorageError."""
     try:
         found = {number_of(folder, files): folder for folder in matching(files, path, "process_*")}
@@ -60,13 +60,13 @@ def is_foreign(folder: Path) -> bool:
 
     Raises: StorageError.
     """
-    own, first = DataDirectory.known(folder), DataDirectory.known(folder.parent)
-    return own is not None and first is not None and own.cluster_id != first.cluster_id
+    identity, first_identity = DataDirectory.known(folder), DataDirectory.known(folder.parent)
+    return identity is not None and first_identity is not None and identity.cluster_id != first_identity.cluster_id
 
 
-def require_whole(path: Path, files: Files = OS_FILES) -> None:
+def require_single_process(path: Path, files: Files = OS_FILES) -> None:
     """Raise StorageError 55000 if additional processes have shards here, which a single node would not see."""
-    if names := [folder.name for folder in further_folders(path, files).values() if holds_replicas(folder, files)]:
+    if names := [folder.name for folder in additional_folders(path, files).values() if holds_replicas(folder, files)]:
         raise StorageError(
             f'data directory "{path}" is shared by several processes: there are shards in {", ".join(names)}',
             "55000",
@@ -79,9 +79,9 @@ def retire(folder: Path) -> Path | None:
     if not holds_replicas(folder):
         remove(folder)
         return None
-    kept = next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".left{count}")).exists())
-    _rename(folder, kept)
-    return kept
+    preserved = next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".left{count}")).exists())
+    _rename(folder, preserved)
+    return preserved
 
 
 def clear_after_leave(path: Path) -> Path | None:
@@ -90,17 +90,17 @@ def clear_after_leave(path: Path) -> Path | None:
     Returns the path at which its replicas or unknown files are preserved, if it has any. Raises StorageError.
     """
     with closing(DataDirectory.take(path)) as directory:
-        directory.found_no_more()  # otherwise a restart after a crash here would recreate the initial shards
-        kept = directory.retire()
+        directory.clear_founder()  # otherwise a restart after a crash here would recreate the initial shards
+        preserved = directory.retire()
     unreadable: list[OSError] = []
-    names = (name for _, folders, files in kept.walk(on_error=unreadable.append) for name in folders + files)
+    names = (name for _, folders, files in preserved.walk(on_error=unreadable.append) for name in folders + files)
     may_hold_replicas = any(name.startswith("shard_") for name in names) or bool(unreadable)
-    if may_hold_replicas or not all(_DISPOSABLE.fullmatch(entry.name) for entry in kept.iterdir()):
-        return kept
+    if may_hold_replicas or not all(_DISPOSABLE.fullmatch(entry.name) for entry in preserved.iterdir()):
+        return preserved
     try:
-        remove(kept)
+        remove(preserved)
     except OSError as error:
-        raise failure(error, f'remove "{kept}"') from error
+        raise failure(error, f'remove "{preserved}"') from error
     return None
 
 

@@ -65,10 +65,10 @@ class RecentVersions:
 
     def narrowed(self, start: bytes, end: bytes, most: int, reverse: bool) -> Bounds:
         """Return the leading part of a span, in scan order, that contains at most `most` of these keys."""
-        first, behind = bisect_left(self.keys, start), bisect_left(self.keys, end)
-        if behind - first <= most:
+        first, stop = bisect_left(self.keys, start), bisect_left(self.keys, end)
+        if stop - first <= most:
             return start, end
-        return (self.keys[behind - most], end) if reverse else (start, self.keys[first + most])
+        return (self.keys[stop - most], end) if reverse else (start, self.keys[first + most])
 
     def overlay(self, start: bytes, end: bytes, timestamp: int, reverse: bool) -> list[Write]:
         """Return the writes that overlay a span as of a timestamp, ordered so that the scan's first key is last."""

@@ -23,13 +23,13 @@ class RemovedKeys:
     def __init__(self) -> None:
         self._keys: list[bytes] = []
         self._weight = 1
-        self._skipped = 0
+        self._to_skip = 0
         """The number of keys to skip before sampling the next one."""
 
     def add(self, keys: Sequence[bytes]) -> None:
         """Record deleted keys."""
-        self._keys += keys[self._skipped :: self._weight]
-        self._skipped = (self._skipped - len(keys)) % self._weight
+        self._keys += keys[self._to_skip :: self._weight]
+        self._to_skip = (self._to_skip - len(keys)) % self._weight
         while len(self._keys) > SAMPLE_MAX:
             self._keys, self._weight = self._keys[::2], 2 * self._weight
 
@@ -41,10 +41,10 @@ class RemovedKeys:
         """
         keys, overlaps = sorted(self._keys), _Overlaps(files)
         spans: list[Bounds] = []
-        for first, last, _, held in sorted(files):
+        for first, last, _, tombstones in sorted(files):
             removed = self._weight * (bisect_right(keys, last) - bisect_left(keys, first))
-            # The sample is lost in a restart, but `held`, the file's own tombstone count, is not.
-            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):
+            # The sample is lost in a restart, but `tombstones`, the file's own tombstone count, is not.
+            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, tombstones):
                 continue
             if spans and first < spans[-1][1]:
                 spans[-1] = spans[-1][0], max(spans[-1][1], last + b"\x00")
@@ -54,7 +54,7 @@ class RemovedKeys:
             del keys[bisect_left(keys, start) : bisect_left(keys, end)]
         taken, self._keys = self._weight * (len(self._keys) - len(keys)), keys
         if not keys:
-            self._weight, self._skipped = 1, 0
+            self._weight, self._to_skip = 1, 0
         return spans, taken
 
 
@@ -62,9 +62,9 @@ class _Overlaps:
     def __init__(self, files: Sequence[DataFile]) -> None:
         by_first, by_last = sorted(files), sorted(files, key=lambda file: file.last)
         self._firsts, self._lasts = [file.first for file in by_first], [file.last for file in by_last]
-        self._begun = [0, *accumulate([file.size for file in by_first])]
+        self._bytes_started = [0, *accumulate([file.size for file in by_first])]
         self._ended = [0, *accumulate([file.size for file in by_last])]
 
     def bytes_of(self, first: bytes, last: bytes) -> int:
         """Return the total size of the files that overlap [first, last]."""
-        return self._begun[bisect_right(self._firsts, last)] - self._ended[bisect_left(self._lasts, first)]
+        return self._bytes_started[bisect_right(self._firsts, last)] - self._ended[bisect_left(self._lasts, first)]

@@ -98,18 +98,18 @@ def _submit[T](subject: str, read: Callable[[], T]) -> Future[T]:
     if subject not in _pools:
         _pools[subject] = DaemonPool(subject, THREADS_MAX)
     if _pools[subject].backlog >= CALLS_MAX:
-        raise _hangs(subject)
+        raise _hang_error(subject)
     return _pools[subject].submit(read)
 
 
 def _result[T](subject: str, future: Future[T] | asyncio.Future[T]) -> T:
     if not future.done():
-        raise _hangs(subject)
+        raise _hang_error(subject)
     try:
         return future.result()
     except OSError as error:
         raise StorageError(f"could not read {subject}: {error}", "58030") from error
 
 
-def _hangs(subject: str) -> StorageError:
+def _hang_error(subject: str) -> StorageError:
     return StorageError(f"could not read {subject}: the file system does not answer", "58030")

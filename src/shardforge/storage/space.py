@@ -57,7 +57,7 @@ class Space(NamedTuple):
     total: int
 
 
-def full_mark(total: int, unwritten: int) -> int:
+def full_threshold(total: int, unwritten: int) -> int:
     """Return the number of free bytes below which a disk counts as full."""
     reserve = reserve_size(total)
     return reserve + max(reserve, COMPACTED_FILES * file_size(total)) + unwritten
@@ -65,7 +65,7 @@ def full_mark(total: int, unwritten: int) -> int:
 
 def pressure_of(free: int, total: int, unwritten: int, before: Pressure) -> Pressure:
     """Classify how full a disk is, given the unwritten bytes. As hysteresis, leaving FULL takes a little more space."""
-    full = full_mark(total, unwritten) + (reserve_size(total) // 4 if before is Pressure.FULL else 0)
+    full = full_threshold(total, unwritten) + (reserve_size(total) // 4 if before is Pressure.FULL else 0)
     low = full + min(LOW_BYTES_MAX, total // LOW_SHARE)
     return Pressure.FULL if free < full else Pressure.LOW if free < low else Pressure.OK
 
@@ -109,13 +109,13 @@ class Disk:
         """
         with self._changing:
             free, total = self._files.measure(self._path.parent)
-            held, size = self._held(), reserve_size(total)
-            self._pressure = max(at_least, pressure_of(free + held, total, unwritten, self._pressure))
+            reserved, size = self._held(), reserve_size(total)
+            self._pressure = max(at_least, pressure_of(free + reserved, total, unwritten, self._pressure))
             if free < size // 2:
-                self._keep(size // 2)
-            elif held < size and free + held >= 2 * size + unwritten and at_least is not Pressure.FULL:
-                self._hold(size)
-            return Space(self._pressure, free + held, total)
+                self._shrink_reserve(size // 2)
+            elif reserved < size and free + reserved >= 2 * size + unwritten and at_least is not Pressure.FULL:
+                self._grow_reserve(size)
+            return Space(self._pressure, free + reserved, total)
 
     def _held(self) -> int:
         try:
@@ -131,11 +131,11 @@ class Disk:
         finally:
             self._files.close(descriptor)
 
-    def _hold(self, size: int) -> None:
+    def _grow_reserve(self, size: int) -> None:
         with contextlib.suppress(OSError), self._opened() as descriptor:  # the next `look` retries
             self._files.reserve(descriptor, 0, size)
 
-    def _keep(self, size: int) -> None:
+    def _shrink_reserve(self, size: int) -> None:
         """Shrink the reserve to at most `size` bytes."""
         if self._held() > size:
             with self._opened() as descriptor:
@@ -144,7 +144,7 @@ class Disk:
     def release(self, size: int) -> None:
         """Release up to `size` bytes of the reserve."""
         with self._changing:
-            self._keep(max(0, self._held() - size))
+            self._shrink_reserve(max(0, self._held() - size))
 
     def make_room(self) -> None:
         """Delete the reserve if the disk has almost no other space. Called at start-up, which has to write."""

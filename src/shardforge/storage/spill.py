@@ -86,8 +86,8 @@ class SpillSpace:
 class CountedSpace:
     """One database's view of the node's spill space. Its files also count towards that database's statistics."""
 
-    def __init__(self, whole: SpillSpace, counts: SpillCounts) -> None:
-        self._whole, self._counts = whole, counts
+    def __init__(self, space: SpillSpace, counts: SpillCounts) -> None:
+        self._whole, self._counts = space, counts
 
     def file(self) -> SpillFile:
         """Create a file, which must be closed after use. Raises StorageError."""

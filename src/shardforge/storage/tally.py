@@ -16,7 +16,7 @@ from shardforge.encoding.accounts import NOBODY, account_of
 _VERSION: Final = 0x76
 _LARGE: Final = b"\xff\x01v"
 """The key prefix of the pieces of a version's large value."""
-_EVERYBODY: Final = b"*"
+_ALL_ACCOUNTS: Final = b"*"
 """A wildcard that is not the name of any account."""
 SEGMENT_WRITES: Final = 4096
 
@@ -54,7 +54,7 @@ class RecentWrites:
     def __init__(self) -> None:
         self._open: dict[bytes, int] = {}
         self._count = 0
-        self._closed: list[tuple[int, dict[bytes, int]]] = []
+        self._closed_segments: list[tuple[int, dict[bytes, int]]] = []
         """Earlier segments, each with its number of writes, newest first."""
         self._touched: list[set[bytes]] = [set()]
         """The accounts written in each interval between the starts of unfinished flushes, newest last."""
@@ -70,7 +70,7 @@ class RecentWrites:
 
     def note_removed_span(self) -> None:
         """Record a range deletion, which may affect any account."""
-        self._touched[-1].add(_EVERYBODY)
+        self._touched[-1].add(_ALL_ACCOUNTS)
 
     def begin_flush(self) -> list[set[bytes]]:
         """Record the start of a flush, and return the sets of accounts that it covers, for `end_flush`.
@@ -88,18 +88,18 @@ class RecentWrites:
 
     def are_flushed(self, accounts: Collection[bytes]) -> bool:
         """Whether all writes and deletions of these accounts' versions have definitely been flushed."""
-        return not any(account in touched for touched in self._touched for account in (_EVERYBODY, *accounts))
+        return not any(account in touched for touched in self._touched for account in (_ALL_ACCOUNTS, *accounts))
 
     def close_segment(self, unflushed: int) -> None:
         """Start a new segment, and drop those that entirely precede the last `unflushed` writes."""
-        kept: list[tuple[int, dict[bytes, int]]] = []
-        for segment in [(self._count, self._open), *self._closed]:
+        retained: list[tuple[int, dict[bytes, int]]] = []
+        for segment in [(self._count, self._open), *self._closed_segments]:
             if unflushed <= 0:
                 break
-            kept.append(segment)
+            retained.append(segment)
             unflushed -= segment[0]
         self._open, self._count = {}, 0
-        self._closed = kept
+        self._closed_segments = retained
 
     def sizes(self, unflushed: int) -> dict[bytes, int]:
         """Return the bytes per account of the last `unflushed` writes.
@@ -107,7 +107,7 @@ class RecentWrites:
         A partly flushed segment counts proportionally.
         """
         found: dict[bytes, int] = {}
-        for count, sizes in [(self._count, self._open), *self._closed]:
+        for count, sizes in [(self._count, self._open), *self._closed_segments]:
             share = min(count, unflushed)
             if share > 0:
                 for account, size in sizes.copy().items():

@@ -48,9 +48,9 @@ is wanted.
 class VersionScan:
     """A scan at one timestamp. `start` and `end` bound the part that it has not read yet."""
 
-    def __init__(self, timestamp: int, reverse: bool, onward: Onward | None = None) -> None:
-        """With `onward`, the scan skips the keys that are not wanted."""
-        self._onward = onward
+    def __init__(self, timestamp: int, reverse: bool, skip_to: Onward | None = None) -> None:
+        """With `skip_to`, the scan skips the keys that are not wanted."""
+        self._skip_to = skip_to
         self._probe = PROBE_ROWS
         self.left_out = 0
         """The number of unwanted rows read since the caller last reset this to zero."""
@@ -64,7 +64,7 @@ class VersionScan:
         self.looked = 0
         """The versions examined (`looked`) and bytes returned (`size`) since the caller last reset them."""
         self.size = 0
-        self._jumped = False
+        self._skipped_gap = False
         self._seeks = 0
         """The number of further keys for which a forward scan seeks past old versions without trying steps first."""
         self._next_seeks = 0
@@ -81,22 +81,22 @@ class VersionScan:
 
     def read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
         """Return the next `count` rows, or fewer if the scan ends, `is_due` or is `stuck`. Raises StorageError."""
-        looked, onward = self.looked, self._onward
-        found = self._read(walk, gaps, count) if onward is None else self._read_wanted(walk, gaps, count, onward)
-        walk.end_read(self.looked - looked)
+        examined_before, skip_to = self.looked, self._skip_to
+        found = self._read(walk, gaps, count) if skip_to is None else self._read_wanted(walk, gaps, count, skip_to)
+        walk.end_read(self.looked - examined_before)
         return found
 
     def wanted(self, writes: list[Write]) -> list[Write]:
         """Return those writes whose keys `read` would not skip."""
-        onward = self._onward
-        return writes if onward is None else [write for write in writes if onward(write[0], self._reverse) is None]
+        skip_to = self._skip_to
+        return writes if skip_to is None else [write for write in writes if skip_to(write[0], self._reverse) is None]
 
-    def _read_wanted(self, walk: Walk, gaps: Gaps, count: int, onward: Onward) -> list[Pair]:
+    def _read_wanted(self, walk: Walk, gaps: Gaps, count: int, skip_to: Onward) -> list[Pair]:
         found: list[Pair] = []
         while True:
             rows = self._read(walk, gaps, min(self._probe, count - len(found)))
-            bounds = [onward(row[0], self._reverse) for row in rows]
-            wanted = [rows[place] for place in range(len(rows)) if bounds[place] is None]
+            bounds = [skip_to(row[0], self._reverse) for row in rows]
+            wanted = [rows[index] for index in range(len(rows)) if bounds[index] is None]
             found += wanted
             self.left_out += len(rows) - len(wanted)
             bound = bounds[-1] if bounds else None
@@ -115,16 +115,16 @@ class VersionScan:
         while True:
             if self._reverse:
                 end = gaps.before(self.end, self._timestamp)
-                self._jumped, self.end = end is not self.end, max(end, self.start)
+                self._skipped_gap, self.end = end is not self.end, max(end, self.start)
             else:
                 start = gaps.after(self.start, self._timestamp)
-                self._jumped, self.start = start is not self.start, min(start, self.end)
-            passed, self.stuck = PASSED_MIN if self.stuck else 0, False
+                self._skipped_gap, self.start = start is not self.start, min(start, self.end)
+            dead_count, self.stuck = PASSED_MIN if self.stuck else 0, False
             if self.start < self.end:
                 if not self._reverse:
-                    self._forwards(walk, gaps, found, count, passed)
-                elif not self._takes_hot_row(walk, gaps.hot_rows, found):
-                    self._backwards(walk, gaps, found, count, passed)
+                    self._forwards(walk, gaps, found, count, dead_count)
+                elif not self._try_hot_row(walk, gaps.hot_rows, found):
+                    self._backwards(walk, gaps, found, count, dead_count)
             if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
                 return found
 
@@ -134,68 +134,68 @@ class VersionScan:
 
     def _forwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
         """Read forwards, at most up to the next known gap. `passed` counts the deleted keys since the last live row."""
-        start, end, seen = self.start, self.end, self._seen
+        start, end, visible_suffix = self.start, self.end, self._seen
         low, high = mvcc.history_span(start, end)
         walk.seek(low, high, False)
-        key_here, value_here, step = walk.key, walk.value, walk.next
-        decided = alive = b""
+        current_key, current_value, step = walk.key, walk.value, walk.next
+        decided = last_live = b""
         repeats, begun = 0, False
         while True:
             self.looked += 1
-            here: bytes | None = key_here()
-            if here is None and walk.gave_up():
+            engine_key: bytes | None = current_key()
+            if engine_key is None and walk.gave_up():
                 reached = max(decided + b"\x00", start)
-                edge = alive + b"\x00" if alive else start
+                gap_start = last_live + b"\x00" if last_live else start
                 self.stuck = gaps.after(reached, self._timestamp) is reached
-                if not self.stuck and (passed >= PASSED_MIN or (self._jumped and not alive)):
-                    self._note(walk, gaps, edge, reached)
-                self.start = edge if self.stuck and decided >= alive else reached
+                if not self.stuck and (passed >= PASSED_MIN or (self._skipped_gap and not last_live)):
+                    self._note(walk, gaps, gap_start, reached)
+                self.start = gap_start if self.stuck and decided >= last_live else reached
                 return
-            key = end if here is None or here >= high else here[1:-8]
-            if here is None or key >= end:
+            key = end if engine_key is None or engine_key >= high else engine_key[1:-8]
+            if engine_key is None or key >= end:
                 if passed >= PASSED_MIN:
-                    self._note(walk, gaps, alive + b"\x00" if alive else start, end)
+                    self._note(walk, gaps, last_live + b"\x00" if last_live else start, end)
                 self.start = end
                 return
             if not begun:  # a key's versions sort after the bound key + NUL, so skip them
                 begun = key >= start
                 if not begun:
                     decided = key
-            if key == decided or here[-8:] < seen:
-                if key != decided and key != alive:
+            if key == decided or engine_key[-8:] < visible_suffix:
+                if key != decided and key != last_live:
                     if passed >= PASSED_MIN:
-                        self._note(walk, gaps, alive + b"\x00" if alive else start, key)
-                    alive, passed = key, 0
+                        self._note(walk, gaps, last_live + b"\x00" if last_live else start, key)
+                    last_live, passed = key, 0
                 repeats += 1
                 if repeats > STEPS or (self._seeks > 0 and key == decided):
                     self._count_seek(repeats)
-                    walk.seek(b"v" + key + (mvcc.AFTER_OLDEST if key == decided else seen), high, False)
+                    walk.seek(b"v" + key + (mvcc.AFTER_OLDEST if key == decided else visible_suffix), high, False)
                     repeats = 0
                 elif self.looked < LOOKED_MAX or not begun or decided < start:
                     step()
                 else:
                     self.start = decided + b"\x00"
-                    if passed >= PASSED_MIN or (self._jumped and not alive):
-                        self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
+                    if passed >= PASSED_MIN or (self._skipped_gap and not last_live):
+                        self._note(walk, gaps, last_live + b"\x00" if last_live else start, self.start)
                     return
                 continue
             if repeats:
                 self._next_seeks = 0
             decided, repeats = key, 0
-            if here[-1] & 1:  # the suffix is complemented, so even means tombstone
+            if engine_key[-1] & 1:  # the suffix is complemented, so even means tombstone
                 if passed >= PASSED_MIN:
-                    self._note(walk, gaps, alive + b"\x00" if alive else start, key)
-                alive, passed = key, 0
-                if self._add(walk, found, key, here, value_here()) or len(found) >= count or self.is_due:
+                    self._note(walk, gaps, last_live + b"\x00" if last_live else start, key)
+                last_live, passed = key, 0
+                if self._add(walk, found, key, engine_key, current_value()) or len(found) >= count or self.is_due:
                     self.start = key + b"\x00"
                     return
-            elif key != alive:
+            elif key != last_live:
                 passed += 1
                 in_gap = passed % STEPS == 1 and gaps.after(key, self._timestamp) is not key
                 if in_gap or self.looked >= LOOKED_MAX:
                     self.start = key + b"\x00"
-                    if passed >= PASSED_MIN or (self._jumped and not alive):
-                        self._note(walk, gaps, alive + b"\x00" if alive else start, self.start)
+                    if passed >= PASSED_MIN or (self._skipped_gap and not last_live):
+                        self._note(walk, gaps, last_live + b"\x00" if last_live else start, self.start)
                     return
             step()
 
@@ -218,50 +218,50 @@ class VersionScan:
         self.size += len(value)
         return large
 
-    def _backwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, passed: int) -> None:
+    def _backwards(self, walk: Walk, gaps: Gaps, found: list[Pair], count: int, dead_count: int) -> None:
         """Like `_forwards`, in reverse.
 
         Versions come oldest first, so a key is decided only when the next key appears.
         """
-        start, end, seen = self.start, self.end, self._seen
+        start, end, visible_suffix = self.start, self.end, self._seen
         low, high = mvcc.history_span(start, end)
         walk.seek(low, high, True)
-        key_here, value_here, step = walk.key, walk.value, walk.previous
-        edge, current, version = end, b"", b""
+        current_key, current_value, step = walk.key, walk.value, walk.previous
+        gap_end, current, version = end, b"", b""
         value: bytes | None = None
         repeats, has_newer = 0, False
         while True:
             self.looked += 1
-            here: bytes | None = key_here()
-            if here is None and walk.gave_up():
+            engine_key: bytes | None = current_key()
+            if engine_key is None and walk.gave_up():
                 # The current key may have newer versions beyond the tombstones. If a gap follows, check with a seek.
                 in_gap = bool(current) and current < end and gaps.before(current, self._timestamp) is not current
                 reached, self.stuck = self.end, not in_gap
-                if in_gap and self._passes(walk, found, current):
+                if in_gap and self._seek_key_is_deleted(walk, found, current):
                     reached = current
-                if passed >= PASSED_MIN or (self._jumped and edge is end):
-                    self._note(walk, gaps, reached, edge)
+                if dead_count >= PASSED_MIN or (self._skipped_gap and gap_end is end):
+                    self._note(walk, gaps, reached, gap_end)
                 return
-            key = b"" if here is None or here < low else here[1:-8]
+            key = b"" if engine_key is None or engine_key < low else engine_key[1:-8]
             if key != current and current and current < end:
                 self.end = current
                 if value is None and not has_newer:
-                    passed += 1
-                    in_gap = passed % STEPS == 1 and gaps.before(current, self._timestamp) is not current
+                    dead_count += 1
+                    in_gap = dead_count % STEPS == 1 and gaps.before(current, self._timestamp) is not current
                     if in_gap or self.looked >= LOOKED_MAX:
-                        if passed >= PASSED_MIN or (self._jumped and edge is end):
-                            self._note(walk, gaps, current, edge)
+                        if dead_count >= PASSED_MIN or (self._skipped_gap and gap_end is end):
+                            self._note(walk, gaps, current, gap_end)
                         return
                 else:
-                    if passed >= PASSED_MIN:
-                        self._note(walk, gaps, current + b"\x00", edge)
-                    edge, passed = current, 0
+                    if dead_count >= PASSED_MIN:
+                        self._note(walk, gaps, current + b"\x00", gap_end)
+                    gap_end, dead_count = current, 0
                     large = value is not None and self._add(walk, found, current, version, value)
                     if large or len(found) >= count or self.is_due:
                         return
-            if here is None or not key or key < start:
-                if passed >= PASSED_MIN:
-                    self._note(walk, gaps, start, edge)
+            if engine_key is None or not key or key < start:
+                if dead_count >= PASSED_MIN:
+                    self._note(walk, gaps, start, gap_end)
                 self.end = start
                 return
             if key != current:
@@ -270,21 +270,21 @@ class VersionScan:
             if repeats > STEPS:
                 if key < end:
                     gaps.hot_rows.note(key, self.end)
-                    if not self._passes(walk, found, key):
-                        if passed >= PASSED_MIN:
-                            self._note(walk, gaps, key + b"\x00", edge)
+                    if not self._seek_key_is_deleted(walk, found, key):
+                        if dead_count >= PASSED_MIN:
+                            self._note(walk, gaps, key + b"\x00", gap_end)
                         return
                     # The key is deleted, and lengthens the gap by the steps it took.
-                    value, passed = None, passed + STEPS
+                    value, dead_count = None, dead_count + STEPS
                 walk.seek(low, b"v" + key, True)
                 continue
-            if here[-8:] < seen:
+            if engine_key[-8:] < visible_suffix:
                 has_newer = True
             else:
-                version, value = here, value_here() if here[-1] & 1 else None
+                version, value = engine_key, current_value() if engine_key[-1] & 1 else None
             step()
 
-    def _takes_hot_row(self, walk: Walk, hot_rows: HotRows, found: list[Pair]) -> bool:
+    def _try_hot_row(self, walk: Walk, hot_rows: HotRows, found: list[Pair]) -> bool:
         """In reverse, read the next key with forward seeks if `hot_rows` lists it.
 
         Return whether the key was handled.
@@ -296,28 +296,28 @@ class VersionScan:
         self.looked += 2
         high = mvcc.history_span(key, end)[1]
         walk.seek(b"v" + key + mvcc.AFTER_OLDEST, high, False)
-        here: bytes | None = walk.key()
-        is_next = not walk.gave_up() if here is None else here >= high or here[1:-8] >= end
+        engine_key: bytes | None = walk.key()
+        is_next = not walk.gave_up() if engine_key is None else engine_key >= high or engine_key[1:-8] >= end
         if is_next:
-            self._passes(walk, found, key)
+            self._seek_key_is_deleted(walk, found, key)
         if len(found) == count:  # deleted rows must be stepped over to find their gap
             hot_rows.forget(end)
         return is_next
 
-    def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
+    def _seek_key_is_deleted(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
         """In a reverse scan, read one key with a forward seek, and append its row if it has a visible one.
 
         Returns whether the key is deleted and so belongs to a gap. Sets `stuck` if the iterator gives up.
         """
         prefix = b"v" + key
         walk.seek(prefix + self._seen, prefix + mvcc.AFTER_OLDEST, False)
-        here: bytes | None = walk.key()
-        if here is None and walk.gave_up():
+        engine_key: bytes | None = walk.key()
+        if engine_key is None and walk.gave_up():
             self.stuck = True
             return False
         self.end = key
-        if here is not None and here[:-8] == prefix and here[-1] & 1:
-            self._add(walk, found, key, here, walk.value())
+        if engine_key is not None and engine_key[:-8] == prefix and engine_key[-1] & 1:
+            self._add(walk, found, key, engine_key, walk.value())
             return False
         return self._is_dead(walk, key)
 

@@ -65,12 +65,12 @@ class Histogram:
 
     def observe(self, seconds: float) -> None:
         """Count one observation."""
-        place = 0
+        bucket = 0
         for bound in LATENCY_BOUNDS:  # a linear search, since most values fall in the first buckets
             if seconds <= bound:
                 break
-            place += 1
-        self.counts[place] += 1
+            bucket += 1
+        self.counts[bucket] += 1
         self.total += seconds
 
     @property
@@ -148,7 +148,7 @@ class Telemetry:
         if self.on_connections is not None:
             self.on_connections(self.connections)
 
-    def count_ordinary_way(self, planned: str) -> None:
+    def count_ordinary_path(self, planned: str) -> None:
         """Count a statement on the general path, and a decline for the fast path that it was planned for, if any."""
         self.ways[ORDINARY].taken += 1
         if planned != ORDINARY:
@@ -157,7 +157,7 @@ class Telemetry:
     def sample(self, moment: int) -> None:
         """Record a snapshot of the counters."""
         histograms = list(self.statement_seconds.values())
-        latencies = [sum([one.counts[place] for one in histograms]) for place in range(len(LATENCY_BOUNDS) + 1)]
+        latencies = [sum([one.counts[bucket] for one in histograms]) for bucket in range(len(LATENCY_BOUNDS) + 1)]
         errors = sum(self.statement_errors.values())
         self.samples.append(Sample(moment, self.connections, self.transactions_committed_total, errors, latencies))
         if len(self.samples) > SAMPLES_MAX:

@@ -22,8 +22,8 @@ def exported(labels: Collection[str], samples: Mapping[tuple[str, ...], float]) 
     ordered = dict(sorted(samples.items()))
     if _IDS.issuperset(labels):
         return ordered
-    kept: dict[tuple[str, ...], float] = {}
+    limited: dict[tuple[str, ...], float] = {}
     for values, number in ordered.items():
-        key = admitted(kept, values, (OTHER,) * len(values))
-        kept[key] = kept.get(key, 0) + number
-    return kept
+        key = admitted(limited, values, (OTHER,) * len(values))
+        limited[key] = limited.get(key, 0) + number
+    return limited

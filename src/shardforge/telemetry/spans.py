@@ -47,7 +47,7 @@ class Tracing:
         """The parent span of the most recently sampled statement."""
         self._ratio = ratio
         self._random = randomness
-        self._skipped = 0 if ratio else math.inf
+        self._to_skip = 0 if ratio else math.inf
         """Statements to skip before the next sample. Initially 0, so that a new setup shows a span immediately."""
 
     def samples(self, statement: str, traceparent: str) -> bool:
@@ -65,10 +65,10 @@ class Tracing:
                 return False
             self.parent = Parent(int(found[1], 16), int(found[2], 16))
             return True
-        if self._skipped >= 1:
-            self._skipped -= 1
+        if self._to_skip >= 1:
+            self._to_skip -= 1
             return False
         # Geometrically distributed gaps are equivalent to a coin flip per statement, but cost one draw per span.
-        self._skipped = 0 if self._ratio == 1 else math.log(1 - self._random.random()) / math.log1p(-self._ratio)
+        self._to_skip = 0 if self._ratio == 1 else math.log(1 - self._random.random()) / math.log1p(-self._ratio)
         self.parent = None
         return True

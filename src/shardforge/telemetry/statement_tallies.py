@@ -12,7 +12,7 @@ from typing import Final
 from shardforge.telemetry.statement_metrics import Example, Identity, StatementMetrics, Work
 
 STATEMENTS_MAX: Final = 5000
-_KEPT_SHARE: Final = 0.95
+_RETAINED_FRACTION: Final = 0.95
 EXAMPLES_SIZE_MAX: Final = 8 << 20
 """The maximum total size, in characters, of the example executions kept. Above it, the largest are evicted."""
 _TYPE_SIZE: Final = 40
@@ -129,7 +129,7 @@ class StatementTable:
             if len(self.tallies) >= STATEMENTS_MAX:
                 self.evictions += 1
                 rare = sorted(self.tallies.values(), key=_calls)
-                self.drop(rare[: STATEMENTS_MAX - int(STATEMENTS_MAX * _KEPT_SHARE)])
+                self.drop(rare[: STATEMENTS_MAX - int(STATEMENTS_MAX * _RETAINED_FRACTION)])
             found = self.tallies[identity] = Tally(identity, text, search_path)
         return found
 
@@ -141,7 +141,7 @@ class StatementTable:
         self._set_example(tally, example, size)
         if self._examples_size > EXAMPLES_SIZE_MAX:
             by_size = sorted(self.tallies.values(), key=_example_size)
-            while self._examples_size > EXAMPLES_SIZE_MAX * _KEPT_SHARE:
+            while self._examples_size > EXAMPLES_SIZE_MAX * _RETAINED_FRACTION:
                 self._set_example(by_size.pop(), None, 0)
 
     def _set_example(self, tally: Tally, example: Example | None, size: int) -> None:

@@ -24,7 +24,7 @@ import uvloop
 
 from shardforge import unpatched
 from shardforge.adapters.recursion import start_with_deep_stack
-from shardforge.client.addresses import OWN_SECRETS
+from shardforge.client.addresses import TEST_CLUSTER_SECRETS
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.config.private_secrets import SECRET_MARK, new_secret
@@ -51,7 +51,7 @@ class Cluster:
         addresses = {number: self.node_address(number) for number in self._ports}
         self._founding = Founding(str(unpatched.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
         self._secret = new_secret()
-        OWN_SECRETS.update(dict.fromkeys(addresses.values(), self._secret))
+        TEST_CLUSTER_SECRETS.update(dict.fromkeys(addresses.values(), self._secret))
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers ignore Python's clocks, which tests may freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
@@ -162,7 +162,7 @@ class Cluster:
     def close(self) -> None:
         """Stop all nodes and release their ports."""
         for node in self._ports:
-            OWN_SECRETS.pop(self.node_address(node), None)
+            TEST_CLUSTER_SECRETS.pop(self.node_address(node), None)
         for node in self.nodes:
             self.stop(node)
         self._loop.call_soon_threadsafe(self._loop.stop)

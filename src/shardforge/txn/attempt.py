@@ -81,11 +81,11 @@ def _parts(router: Router[Shard], transaction: Transaction) -> dict[Shard, list[
 def _anchor(transaction: Transaction, parts: dict[Shard, list[KeyValue]]) -> bytes:
     if transaction.streamed is not None:
         return transaction.streamed.anchor
-    home = next(iter(parts)) if len(parts) == 1 else max(parts.items(), key=_fitness)[0]
-    return parts[home][0][0]
+    anchor_shard = next(iter(parts)) if len(parts) == 1 else max(parts.items(), key=_anchor_rank)[0]
+    return parts[anchor_shard][0][0]
 
 
-def _fitness(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
+def _anchor_rank(part: tuple[Shard, list[KeyValue]]) -> tuple[bool, bool, int]:
     """Rank a shard as a candidate for holding the anchor. The highest rank wins.
 
     The anchor's shard needs no intents for its writes, which favours a shard with a huge value or many writes. A shard
@@ -111,16 +111,16 @@ def _checks(
     reads, snapshot = transaction.reads, transaction.snapshot
     if reads is not None and snapshot:
         for key in each(reads.keys):
-            _portion(checks, router.shard_of(key), snapshot).keys.append(key)
+            _read_batch(checks, router.shard_of(key), snapshot).keys.append(key)
         for span in each(reads.spans):
             for shard, low, high in router.shards_of(span[0], span[1]):
-                _portion(checks, shard, snapshot).spans.append((low, high))
+                _read_batch(checks, shard, snapshot).spans.append((low, high))
     return checks
 
 
-def _portion(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:
+def _read_batch(checks: dict[Shard, list[Reads]], shard: Shard, snapshot: Timestamp) -> Reads:
     """Return the shard's last batch of reads, or start a new batch if that one is full."""
-    portions = checks.setdefault(shard, [])
-    if not portions or len(portions[-1].keys) + len(portions[-1].spans) >= READS_A_CALL:
-        portions.append(Reads(snapshot, [], []))
-    return portions[-1]
+    batches = checks.setdefault(shard, [])
+    if not batches or len(batches[-1].keys) + len(batches[-1].spans) >= READS_A_CALL:
+        batches.append(Reads(snapshot, [], []))
+    return batches[-1]

@@ -36,7 +36,7 @@ async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk]:
             size = min(4 * size, CHUNK_MAX)
 
 
-async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk]:
+async def owned_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk]:
     """Iterate over a scan, dropping other tables' keys.
 
     Buffered writes and older leaders can still return such keys.
@@ -59,8 +59,8 @@ async def count_spans(
     try:
         for start, end in spans:
             written = view.writes.touches(start, end)
-            alone = view.reads is None and view.streamed is None and not written
-            reader = view.replica_of(start, end, timestamp) if alone else None
+            keys_suffice = view.reads is None and view.streamed is None and not written
+            reader = view.replica_of(start, end, timestamp) if keys_suffice else None
             if reader is not None and reader.stores_span(start, end, timestamp):
                 with suppress(DamageError):  # the fallback scan below handles corruption
                     counted = await _count_keys(reader, start, end, timestamp)
@@ -78,11 +78,11 @@ async def _count_keys(reader: VersionReader, start: bytes, end: bytes, timestamp
     """Count a span's rows from its keys alone. Return None if most keys are old versions, which a scan skips faster."""
     # Any commit that is prewritten from now on gets a timestamp above this reader's.
     engine_keys = reader.readable.keys(*mvcc.versions_of(start, end))
-    total, looked, last = 0, 0, b""
+    total, examined, last = 0, 0, b""
     while keys := list(islice(engine_keys, KEYS_A_TURN)):
-        count, last = mvcc.count_seen(keys, timestamp, last)
-        total, looked = total + count, looked + len(keys)
-        if looked > 4 * STEPS * total and len(keys) > STEPS and mvcc.key_of(keys[-STEPS]) == mvcc.key_of(keys[-1]):
+        count, last = mvcc.count_visible(keys, timestamp, last)
+        total, examined = total + count, examined + len(keys)
+        if examined > 4 * STEPS * total and len(keys) > STEPS and mvcc.key_of(keys[-STEPS]) == mvcc.key_of(keys[-1]):
             return None
         await yield_now()
     return total

@@ -28,7 +28,7 @@ from shardforge.shard.client.client import Shard
 from shardforge.shard.locks.claims import ANY_VALUE, ClaimIndex, claim_key, claimed_value
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import ABSENT
-from shardforge.txn.locking import holds, note_lock, set_back
+from shardforge.txn.locking import holds, record_lock, set_back
 from shardforge.txn.row_locks import KEYS_A_CALL
 from shardforge.txn.rows import HeldLock, WaitPolicy
 from shardforge.txn.transaction import Transaction
@@ -86,16 +86,16 @@ class Claims:
                 await transaction.lock(list(self._exclusive), LockStrength.UPDATE, WaitPolicy.BLOCK)
         await self._lock_planned()
 
-    async def take_exact(self, wanted: Mapping[bytes, Sequence[bytes]]) -> None:
+    async def take_exact(self, values_by_guard: Mapping[bytes, Sequence[bytes]]) -> None:
         """Acquire claims only under the guards that need neither a wildcard nor an exclusive lock.
 
         Never waits for a lock.
         """
-        self._plan_exact(wanted)
+        self._plan_exact(values_by_guard)
         await self._lock_planned()
 
-    def _plan_exact(self, wanted: Mapping[bytes, Sequence[bytes]]) -> None:
-        few = {guard: values for guard, values in each(wanted.items()) if len(values) <= CLAIMS_A_GUARD}
+    def _plan_exact(self, values_by_guard: Mapping[bytes, Sequence[bytes]]) -> None:
+        few = {guard: values for guard, values in each(values_by_guard.items()) if len(values) <= CLAIMS_A_GUARD}
         if self._held.count + sum(map(len, few.values())) > CLAIMS_MAX:
             return
         for guard, values in each(few.items()):
@@ -109,8 +109,8 @@ class Claims:
         self._new[guard] = [claim_key(guard, value, txn, locks.next_step()) for value in values]
 
     def _has_wildcard(self, guard: bytes) -> bool:
-        own = self._held.under(guard)
-        return bool(own) and claimed_value(own[-1]) == ANY_VALUE
+        claims = self._held.under(guard)
+        return bool(claims) and claimed_value(claims[-1]) == ANY_VALUE
 
     def _may_share(self, guard: bytes) -> bool:
         """Whether the guard can be locked in shared mode, with claims under it.
@@ -119,20 +119,20 @@ class Claims:
         guard's leader would then miss some of them.
         """
         coordinator = self._transaction.coordinator
-        is_cut = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
-        return not is_cut and not holds(self._transaction, guard, LockStrength.UPDATE)
+        crosses_shards = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
+        return not crosses_shards and not holds(self._transaction, guard, LockStrength.UPDATE)
 
     async def _lock_planned(self) -> None:
         """Lock the planned claims in key order, so that of two writers the same one usually reaches every
         shard first.
         """
-        left = sorted(self._new)
-        while left:
+        remaining = sorted(self._new)
+        while remaining:
             await _flush(self._transaction)
-            shard = self._transaction.coordinator.router.shard_of(left[0])
-            guards = [guard for guard in left[:KEYS_A_CALL] if guard in shard.descriptor.span]
+            shard = self._transaction.coordinator.router.shard_of(remaining[0])
+            guards = [guard for guard in remaining[:KEYS_A_CALL] if guard in shard.descriptor.span]
             if await self._lock_in(shard, guards):
-                del left[: len(guards)]
+                del remaining[: len(guards)]
 
     async def _lock_in(self, shard: Shard, guards: Sequence[bytes]) -> bool:
         """Lock the guards of one shard in one call.
@@ -155,9 +155,9 @@ class Claims:
             if rivals is not None:
                 locks.enter(transaction, shard, answer.lock_epoch)
                 self.rivals[guard] = rivals
-                note_lock(transaction, guard, LockStrength.KEY_SHARE, ABSENT)
+                record_lock(transaction, guard, LockStrength.KEY_SHARE, ABSENT)
                 for key in keys:
-                    note_lock(transaction, key, LockStrength.UPDATE, ABSENT)
+                    record_lock(transaction, key, LockStrength.UPDATE, ABSENT)
                     self._held.add(key)
         return True
 
@@ -204,7 +204,7 @@ async def wait_for(transaction: Transaction, key: bytes) -> None:
     await _flush(transaction)
 
 
-async def is_staying(transaction: Transaction, entry: bytes) -> bool:
+async def entry_persists(transaction: Transaction, entry: bytes) -> bool:
     """Whether a committed index entry still exists and no other transaction is removing it."""
     locks = transaction.row_locks
     granted, newest = await locks.take(transaction, entry, LockStrength.KEY_SHARE, LockWaitPolicy.NEVER)
@@ -219,4 +219,4 @@ async def _flush(transaction: Transaction) -> None:
     A leader would reject a release that arrived after a later call of the same transaction.
     """
     await transaction.row_locks.returned()
-    await transaction.row_locks.wait_until_freed()
+    await transaction.row_locks.wait_for_releases()

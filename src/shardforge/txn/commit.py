@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-ASK_AGAIN_SECONDS: Final = 0.2
+INQUIRY_RETRY_SECONDS: Final = 0.2
 
 
 _log = logging.getLogger("shardforge.txn")
@@ -70,7 +70,7 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-async def ask_until_answered[A: Answer](
+async def inquire_outcome[A: Answer](
     client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]
 ) -> A:
     """Ask the leader of `key` for the outcome of a commit, retrying for as long as the shard has no leader.
@@ -85,10 +85,10 @@ async def ask_until_answered[A: Answer](
             if error.sqlstate != "57P03":
                 raise unknown_outcome() from error
         warn(unknown_outcome())
-        await unpatched.sleep(ASK_AGAIN_SECONDS)
+        await unpatched.sleep(INQUIRY_RETRY_SECONDS)
 
 
-def _for_client(error: DatabaseError) -> DatabaseError:
+def _client_error(error: DatabaseError) -> DatabaseError:
     """Convert "no leader" (57P03) into 40001 for a commit that has definitely not happened.
 
     Applications retry a transaction after 40001, but would treat 57P03 as a lost connection.
@@ -109,7 +109,7 @@ class CommitProcess:
         self, coordinator: Coordinator, transaction: Transaction, reply: Callable[[DatabaseError | None], None]
     ) -> None:
         self._reply: Callable[[DatabaseError | None], None] | None = reply
-        self._given_up = False
+        self._no_retry = False
         """Whether the client has left or has received an error. No new attempt may start after that.
 
         The client may have checked for its rows and found none, so they must not appear later.
@@ -131,7 +131,7 @@ class CommitProcess:
         Until then, its leaders make even NOWAIT and SKIP LOCKED wait, so no client can observe the remaining locks.
         """
         self._verdict: Verdict = ABORTED
-        self._refusal: DatabaseError | None = None
+        self._abort_error: DatabaseError | None = None
         """The error for the client if the transaction is aborted."""
 
     def begin(self) -> None:
@@ -151,27 +151,27 @@ class CommitProcess:
     def abandon(self) -> None:
         """Record that the client has stopped waiting. It gets no reply, and no further attempt starts."""
         if self._reply is not None:
-            self._reply, self._given_up = None, True
+            self._reply, self._no_retry = None, True
 
     def _answer(self, error: DatabaseError | None) -> None:
         """Reply to the client, unless it has been answered already or has left."""
         reply = self._reply
         if reply is not None:
-            self._reply, self._given_up = None, error is not None
+            self._reply, self._no_retry = None, error is not None
             reply(error)
 
     def _in_task(self, step: Coroutine[Any, Any, None]) -> None:
         """Run a long step in a task. The step must either start the next step or raise the error for the client."""
-        self._coordinator.tasks.spawn(step).add_done_callback(self._task_ended)
+        self._coordinator.tasks.spawn(step).add_done_callback(self._on_task_done)
 
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         error = unknown_outcome() if task.cancelled() else task.exception()
-        if isinstance(error, DatabaseError) and error.sqlstate != "40003" and self._holds_transaction():
+        if isinstance(error, DatabaseError) and error.sqlstate != "40003" and self._is_tracked():
             tell(self._refuse, error)
         elif error is not None:
             self.break_off(error)
 
-    def _holds_transaction(self) -> bool:
+    def _is_tracked(self) -> bool:
         """Whether the coordinator has not forgotten the transaction yet."""
         return self._transaction.state in (TxnState.COMMITTING, TxnState.PREWRITING)
 
@@ -181,7 +181,7 @@ class CommitProcess:
         This process forgets the transaction. The leaders detect that, and finish it according to its commit record.
         """
         try:
-            if self._holds_transaction():
+            if self._is_tracked():
                 self._coordinator.forget(self._transaction)
         finally:
             self._answer(None if self._transaction.committed else unknown_outcome())
@@ -235,7 +235,7 @@ class CommitProcess:
             transaction.become(TxnState.PREWRITING)
         self._current, self._local_decision = attempt, None
         if len(attempt.parts) == 1 and not attempt.checks and streamed is None and not self._may_have_intents:
-            lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._answers_early()
+            lock_epoch, writes, early = attempt.lock_epochs[home], attempt.parts[home], self._acks_early()
             reads, rewrites = attempt.reads, transaction.writes.rewrites
             self._decide(OnePhaseCommit(transaction.id, lock_epoch, attempt.anchor, writes, reads, early, rewrites))
             return
@@ -271,20 +271,20 @@ class CommitProcess:
         ]
         call_all(calls, self._prewritten)
 
-    def _prewritten(self, answers: list[Done | Prewritten | None] | DatabaseError) -> None:
+    def _prewritten(self, responses: list[Done | Prewritten | None] | DatabaseError) -> None:
         """Handle the `Prewrite` responses, and choose a timestamp that was allocated after all prewrites (rule R1).
 
         The largest of the leaders' timestamps qualifies. If any leader did not allocate one, this process asks the
         oracle. Here and in `_check`, a response of None means that the shard's leader has changed.
         """
-        if isinstance(answers, DatabaseError):
-            self._refuse(answers)
-        elif None in answers:
+        if isinstance(responses, DatabaseError):
+            self._refuse(responses)
+        elif None in responses:
             self._conclude(RETRY)
-        elif DONE in answers:
+        elif DONE in responses:
             self._coordinator.oracle.allocate(1, self._allocated)
         else:
-            self._allocated([answer.timestamp for answer in answers if isinstance(answer, Prewritten)])
+            self._allocated([response.timestamp for response in responses if isinstance(response, Prewritten)])
 
     def _allocated(self, timestamps: Sequence[Timestamp] | DatabaseError) -> None:
         if isinstance(timestamps, DatabaseError):
@@ -293,15 +293,15 @@ class CommitProcess:
             self._attempt.timestamp = max(self._reserved, *timestamps)
             self._check([])
 
-    def _check(self, answers: list[Done | None] | DatabaseError) -> None:
+    def _check(self, responses: list[Done | None] | DatabaseError) -> None:
         """Send the next round of `Check` calls (rule R3), or proceed to the decision if none remain.
 
-        Each round sends a shard one batch of the transaction's reads. `answers` holds the previous round's responses.
+        Each round sends a shard one batch of the transaction's reads. `responses` holds the previous round's responses.
         """
         txn, attempt, streamed = self._transaction.id, self._attempt, self._transaction.streamed
-        if isinstance(answers, DatabaseError):
-            self._refuse(answers)
-        elif None in answers:
+        if isinstance(responses, DatabaseError):
+            self._refuse(responses)
+        elif None in responses:
             self._conclude(RETRY)
         elif attempt.checks:
             lock_epochs = attempt.lock_epochs
@@ -327,10 +327,10 @@ class CommitProcess:
     # ---- the decision ----------------------------------------------------------------------------
 
     def _decide_call(self) -> Decide:
-        txn, attempt, early = self._transaction.id, self._attempt, self._answers_early()
+        txn, attempt, early = self._transaction.id, self._attempt, self._acks_early()
         return Decide(txn, attempt.lock_epochs[attempt.home], attempt.anchor, attempt.timestamp, attempt.reads, early)
 
-    def _answers_early(self) -> bool:
+    def _acks_early(self) -> bool:
         """Whether the client gets its response as soon as the leader has the decision, before a majority does.
 
         This is asynchronous replication. It never applies to a transaction that has streamed writes or touched the meta
@@ -339,28 +339,28 @@ class CommitProcess:
         if not self._coordinator.asynchronous or self._transaction.streamed is not None:
             return False
         local = self._attempt.home.local
-        alone = local is not None and local.applied.replica.group.alone
-        return not alone and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
+        is_single_replica = local is not None and local.applied.replica.group.alone
+        return not is_single_replica and all(shard.id != META_SHARD for shard in self._attempt.lock_epochs)
 
     def _decide(self, call: OnePhaseCommit | Decide) -> None:
         """Send the deciding call to the anchor's leader.
 
         A local leader may add it directly to its next group commit.
         """
-        home = self._attempt.home
+        anchor_shard = self._attempt.home
         try:
             self._coordinator.membership.check()  # rule R8: a process that may have been declared dead must not commit
         except DatabaseError as error:
             self._refuse(error)
             return
-        if home.local is not None and isinstance(call, OnePhaseCommit):
-            self._local_decision = home.local.try_commit(call)
+        if anchor_shard.local is not None and isinstance(call, OnePhaseCommit):
+            self._local_decision = anchor_shard.local.try_commit(call)
         if self._local_decision is not None:
             self._local_decision.then(self._decided)
-        elif home.retired or not home.tenure:
+        elif anchor_shard.retired or not anchor_shard.tenure:
             self._in_task(self._find_leader())
         else:
-            home.call(call, self._decided)
+            anchor_shard.call(call, self._decided)
 
     async def _find_leader(self) -> None:
         """Wait until the anchor's shard has a leader, and then retry with a new attempt.
@@ -370,29 +370,29 @@ class CommitProcess:
         await self._coordinator.client.ask_at(self._attempt.anchor, Describe())
         self._conclude(RETRY)
 
-    def _decided(self, answer: Decided | DatabaseError) -> None:
+    def _decided(self, response: Decided | DatabaseError) -> None:
         """Handle the response to the deciding call. If the outcome is still in doubt, start to recover it."""
         unrecorded = None if self._local_decision is None else self._local_decision.unrecorded
-        if isinstance(answer, Decided):
-            assert answer.timestamp is not None, "a deciding call is answered with a verdict"
-            if answer.final:
-                if answer.finished and not self._attempt.home.retired:
+        if isinstance(response, Decided):
+            assert response.timestamp is not None, "a deciding call is answered with a verdict"
+            if response.final:
+                if response.finished and not self._attempt.home.retired:
                     del self._transaction.row_locks.shards[self._attempt.home]
                 self._has_record = unrecorded is None
-                self._conclude(verdict_of(answer.timestamp))
+                self._conclude(verdict_of(response.timestamp))
             else:  # only the leader has the decision so far, which is enough for asynchronous replication
-                self._transaction.timestamp = answer.timestamp
+                self._transaction.timestamp = response.timestamp
                 self._in_task(self._ask_for_record(None))
                 self._answer(None)
-        elif answer.sqlstate in ("40001", "53100"):
-            self._refuse(answer)  # the leader also rejects any duplicate of the call, so the outcome is certain
+        elif response.sqlstate in ("40001", "53100"):
+            self._refuse(response)  # the leader also rejects any duplicate of the call, so the outcome is certain
         elif unrecorded is not None:
             self._in_task(self._look_for_version(unrecorded))
-        elif isinstance(answer, MovedError):  # the leader's tenure has ended, so the call can no longer take effect
+        elif isinstance(response, MovedError):  # the leader's tenure has ended, so the call can no longer take effect
             self._in_task(self._ask_for_record(None))
         else:
-            self._in_task(self._ask_for_record(answer))
-            if answer.sqlstate == "57P03":  # no leader was found in time; do not keep the client waiting
+            self._in_task(self._ask_for_record(response))
+            if response.sqlstate == "57P03":  # no leader was found in time; do not keep the client waiting
                 self._answer(unknown_outcome())
 
     async def _ask_for_record(self, failure: DatabaseError | None) -> None:
@@ -402,7 +402,7 @@ class CommitProcess:
         "aborted" record unless a record exists, so that the delayed call cannot commit.
         """
         decided = await self._ask_anchor(Inquire(self._transaction.id, self._attempt.anchor, failure is not None))
-        self._has_record, self._refusal = decided.timestamp is not None, failure
+        self._has_record, self._abort_error = decided.timestamp is not None, failure
         self._conclude(RETRY if decided.timestamp is None else verdict_of(decided.timestamp))
 
     async def _look_for_version(self, timestamp: Timestamp) -> None:
@@ -418,13 +418,13 @@ class CommitProcess:
         self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
     async def _ask_anchor[A: Answer](self, call: Call[A]) -> A:
-        return await ask_until_answered(self._coordinator.client, self._attempt.anchor, call, self._answer)
+        return await inquire_outcome(self._coordinator.client, self._attempt.anchor, call, self._answer)
 
     # ---- completion ------------------------------------------------------------------------------
 
     def _refuse(self, error: DatabaseError) -> None:
         """Abort the transaction with `error`. The caller knows that the attempt cannot commit any more."""
-        self._refusal = error
+        self._abort_error = error
         self._conclude(ABORTED)
 
     def _conclude(self, outcome: Verdict | Retry) -> None:
@@ -435,7 +435,7 @@ class CommitProcess:
         coordinator, transaction = self._coordinator, self._transaction
         if not isinstance(outcome, Retry):
             self._verdict = outcome
-        elif not self._given_up:
+        elif not self._no_retry:
             self._in_task(self._prepare_attempt())
             return
         if self._has_record:
@@ -469,4 +469,4 @@ class CommitProcess:
         transaction.become(TxnState.COMMITTED if committed else TxnState.ENDED)
         if transaction.on_end is not None:
             transaction.on_end(committed)
-        self._answer(None if committed else _for_client(self._refusal or lost_locks()))
+        self._answer(None if committed else _client_error(self._abort_error or lost_locks()))

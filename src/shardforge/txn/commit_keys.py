@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 RETENTION_US = 24 * 3600 * 1_000_000
 INTERVAL_SECONDS = 600.0
-RECORDS_A_TRANSACTION = 500
+RECORDS_PER_TRANSACTION = 500
 
 
 class KeyRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -92,12 +92,12 @@ class CommitKeyCollector:
         """
         while start < end:
             shard, _, high = self._coordinator.router.part(start, end)
-            found = await shard.ask(PairsIn(*mvcc.history_span(start, high), RECORDS_A_TRANSACTION))
+            found = await shard.ask(PairsIn(*mvcc.history_span(start, high), RECORDS_PER_TRANSACTION))
             old = [mvcc.key_of(key) for key, _ in found.pairs if mvcc.is_row(key) and mvcc.seen_by(key, horizon)]
             keys = [key for key in dict.fromkeys(old) if key >= start]
             if keys:
                 return keys
-            start = prefix_end(mvcc.key_of(found.pairs[-1][0])) if len(found.pairs) == RECORDS_A_TRANSACTION else high
+            start = prefix_end(mvcc.key_of(found.pairs[-1][0])) if len(found.pairs) == RECORDS_PER_TRANSACTION else high
         return []
 
     async def _remove(self, keys: list[bytes], horizon: Timestamp) -> int:

@@ -18,7 +18,7 @@ from shardforge.shard.calls.locks import Wish
 from shardforge.shard.client.client import Shard
 from shardforge.shard.client.local_access import LocalAccess
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import conflicting_row, holds, lock_in_turn, set_back, try_lock_row, weaken
+from shardforge.txn.locking import conflicting_row, holds, lock_via_leader, set_back, try_lock_row, weaken
 from shardforge.txn.rows import HeldLock, Isolation, Locked, WaitPolicy
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
 _VACANT: Final = HeldLock(LockStrength.UPDATE, Timestamp(0))
-_PASSING: Final = Wish(LockStrength.UPDATE, None)
+_VACANT_ONLY: Final = Wish(LockStrength.UPDATE, None)
 
 
 def proposal(existing: LockStrength, *, is_entry: bool = False) -> Wish:
@@ -35,7 +35,7 @@ def proposal(existing: LockStrength, *, is_entry: bool = False) -> Wish:
     With `is_entry`, the key is a unique index entry, and the request also locks the row that the entry points to.
     """
     if existing is LockStrength.KEY_SHARE:
-        return _PASSING
+        return _VACANT_ONLY
     return Wish(LockStrength.UPDATE, existing, existing if is_entry else None)
 
 
@@ -52,20 +52,20 @@ def lock_vacant(transaction: Transaction, coordinator: Coordinator, keys: Sequen
     shards: dict[Shard, list[bytes]] = {}
     for key in keys:
         shards.setdefault(shard_of(key), []).append(key)
-    places: list[tuple[LocalAccess, list[bytes]]] = []
-    for shard, wanted in shards.items():
+    grants: list[tuple[LocalAccess, list[bytes]]] = []
+    for shard, shard_keys in shards.items():
         if shard.local is None:
             return False
-        since = shard.local.vacant_since(transaction.id, wanted)
+        since = shard.local.vacant_since(transaction.id, shard_keys)
         if since is None or (since > transaction.snapshot and transaction.isolation is not Isolation.READ_COMMITTED):
             return False
-        places.append((shard.local, wanted))
+        grants.append((shard.local, shard_keys))
     # Record the lock epochs (which identify the leaders that grant the locks) only after the checks above. The epoch of
     # a leader without a lease would invalidate the locks that its successor grants (rule R4).
     if not all(transaction.row_locks.try_enter(transaction, shard) for shard in shards):
         return False
-    for leader, wanted in places:
-        leader.lock_vacant(transaction.id, transaction.row_locks.next_step(), wanted)
+    for leader, shard_keys in grants:
+        leader.lock_vacant(transaction.id, transaction.row_locks.next_step(), shard_keys)
     locks.set_all(keys, _VACANT)
     return True
 
@@ -75,21 +75,21 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
 
     Raises: the same errors as `Transaction.lock`.
     """
-    known = _try_meet(transaction, key, existing)
+    known = _try_existing_row(transaction, key, existing)
     if known is not None and known.value is not None:
         return known
     before, whole = transaction.locks.get(key), LockStrength.UPDATE
     locked = try_lock_row(transaction, key, whole, WaitPolicy.BLOCK)
     if locked is None:
         only_read = existing is LockStrength.KEY_SHARE and before is None
-        locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
+        locked = await lock_via_leader(transaction, key, whole, WaitPolicy.PROPOSE if only_read else WaitPolicy.SKIP)
         if only_read and not locked.granted:
             return locked
     while not locked.granted:
-        locked = await lock_in_turn(transaction, key, existing, WaitPolicy.BLOCK)
+        locked = await lock_via_leader(transaction, key, existing, WaitPolicy.BLOCK)
         if locked.value is None:  # two transactions that both upgraded while holding the weaker lock would deadlock
             set_back(transaction, key, before)
-            locked = await lock_in_turn(transaction, key, whole, WaitPolicy.PROPOSE)
+            locked = await lock_via_leader(transaction, key, whole, WaitPolicy.PROPOSE)
     if locked.value is None or key in transaction.writes.values:
         return locked
     if existing is not LockStrength.KEY_SHARE:
@@ -100,18 +100,18 @@ async def lock_proposed(transaction: Transaction, key: bytes, existing: LockStre
     return met
 
 
-def _try_meet(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked | None:
+def _try_existing_row(transaction: Transaction, key: bytes, existing: LockStrength) -> Locked | None:
     """Return the row under a proposed key, or None if that would need a call or a lock stronger than `existing`."""
     locks = transaction.row_locks
     if key in transaction.writes.values:
         is_held = holds(transaction, key, LockStrength.NO_KEY_UPDATE)
         return try_lock_row(transaction, key, existing, WaitPolicy.BLOCK) if is_held else None
-    remembered = locks.remembered(key)
-    if (remembered is None and not locks.is_ahead(key)) or transaction.may_be_intent(key):
+    cached = locks.remembered(key)
+    if (cached is None and not locks.is_ahead(key)) or transaction.may_be_intent(key):
         return None
     if existing is not LockStrength.KEY_SHARE:
         return try_lock_row(transaction, key, existing, WaitPolicy.BLOCK)
-    met = remembered or locks.met_ahead(key)
-    if met is None or met[1] is None:
+    newest = cached or locks.take_conflict_ahead(key)
+    if newest is None or newest[1] is None:
         return None
-    return conflicting_row(transaction, key, met[0], met[1], held=key in transaction.locks)
+    return conflicting_row(transaction, key, newest[0], newest[1], held=key in transaction.locks)

@@ -42,7 +42,7 @@ from shardforge.txn.commit import CommitProcess
 from shardforge.txn.membership import Membership
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
-from shardforge.txn.row_locks import FREED_SECONDS, current_shards
+from shardforge.txn.row_locks import RELEASE_WAIT_SECONDS, current_shards
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.stale.reader import Replicas, StaleTransaction
@@ -165,10 +165,10 @@ class Coordinator:
         transaction.as_of, transaction.names_past = timestamp, True
         return transaction
 
-    def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
-        """Like `begin_past`, for a wall-clock time. `moment` converts it, given the timeline and a fresh timestamp."""
+    def begin_at(self, resolve: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:
+        """Like `begin_past`, for a wall-clock time. `resolve` converts it, given the timeline and a fresh timestamp."""
         transaction = self.begin_past(INFINITY)
-        transaction.find_as_of = moment
+        transaction.find_as_of = resolve
         return transaction
 
     async def past(self, timestamp: Timestamp, now: Timestamp) -> Timestamp:
@@ -182,12 +182,12 @@ class Coordinator:
 
     # ---- write checks ----------------------------------------------------------------------------
 
-    def check_room(self) -> None:
+    def check_disk_space(self) -> None:
         """Raise StorageError 53100 if a disk is so full that only deletes are allowed."""
         if self.oracle.full:
             raise disk_full(self.oracle.full)
 
-    def check_thawed(self, key: bytes) -> None:
+    def check_not_frozen(self, key: bytes) -> None:
         """Raise StorageError if the key's shard is read-only, or if the catalog has lost definitions."""
         if META_SHARD in self.frozen:
             if key < META_START or key.startswith(_DEFINITIONS):
@@ -269,10 +269,10 @@ class Coordinator:
         found = self.try_newest(key)
         if found is not None:
             return found
-        answer = await self.client.ask_at(key, ReadKeys((key,), INFINITY))
+        response = await self.client.ask_at(key, ReadKeys((key,), INFINITY))
         if not self.holds_lease():
             await self.membership.wait()
-        newest: Entry = answer.versions[0]
+        newest: Entry = response.versions[0]
         return newest
 
     async def read_latest(self, key: bytes) -> bytes | None:
@@ -292,8 +292,8 @@ class Coordinator:
                 for start, end in spans:
                     for shard, low, high in self.router.shards_of(start, end):
                         parts.setdefault((shard, number), []).append((low, high))
-            answers = await ask_all([(part[0], Order(Clear(some, horizon))) for part, some in parts.items()])
-            groups = [some for some, done in zip(parts.values(), answers, strict=True) if done is None]
+            responses = await ask_all([(part[0], Order(Clear(some, horizon))) for part, some in parts.items()])
+            groups = [some for some, done in zip(parts.values(), responses, strict=True) if done is None]
 
     # ---- ending a transaction --------------------------------------------------------------------
 
@@ -311,10 +311,10 @@ class Coordinator:
 
     async def await_commit(self, transaction: Transaction) -> None:
         """Await `commit` and raise its error. Cancellation does not stop the attempt in progress."""
-        answer: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
-        process = self.commit(transaction, partial(settle, answer))
+        outcome: asyncio.Future[DatabaseError | None] = asyncio.get_running_loop().create_future()
+        process = self.commit(transaction, partial(settle, outcome))
         try:
-            error = await answer
+            error = await outcome
         except asyncio.CancelledError:
             process.abandon()
             raise
@@ -353,15 +353,15 @@ class Coordinator:
         """
         txn, locks = transaction.id, transaction.row_locks
         self.forget(transaction)
-        left: dict[Shard, Timestamp] = {}
+        unfinished: dict[Shard, Timestamp] = {}
         for shard, lock_epoch in locks.present().items():
             leader = None if ahead or locks.abandoned else shard.local
             if leader is None or not leader.try_finish(txn, verdict, lock_epoch if checked else None):
-                left[shard] = lock_epoch if checked else NO_LOCKS
-        if not left:
+                unfinished[shard] = lock_epoch if checked else NO_LOCKS
+        if not unfinished:
             return None
         call = Finish(txn, timestamp_of(verdict), NO_LOCKS, ahead, locks.abandoned)
-        finishing = Finishing(self.router, call, left, patient=checked or is_large(transaction))
+        finishing = Finishing(self.router, call, unfinished, patient=checked or is_large(transaction))
         finishing.send()
         return finishing
 
@@ -378,16 +378,16 @@ class Finishing(Later[Done]):
         self._router = router
         self._call = call
         self._left = left
-        self._patient = patient
+        self._waits_unbounded = patient
         self._timer: asyncio.TimerHandle | None = None
 
     def awaited(self) -> Later[Done]:
         """Return the outcome for a client to await.
 
-        Unless `patient` was set, the wait ends after `FREED_SECONDS`, and the calls continue in the background.
+        Unless `patient` was set, the wait ends after `RELEASE_WAIT_SECONDS`, and the calls continue in the background.
         """
-        if not self._patient:
-            self._timer = asyncio.get_running_loop().call_later(FREED_SECONDS, self.settle, DONE)
+        if not self._waits_unbounded:
+            self._timer = asyncio.get_running_loop().call_later(RELEASE_WAIT_SECONDS, self.settle, DONE)
         return self
 
     def send(self) -> None:
@@ -396,7 +396,7 @@ class Finishing(Later[Done]):
 
     def _heard(self, answers: list[Done | None] | DatabaseError) -> None:
         if not isinstance(answers, DatabaseError) and None in answers:
-            moved = [left for left, done in zip(self._left.items(), answers, strict=True) if done is None]
+            moved = [entry for entry, done in zip(self._left.items(), answers, strict=True) if done is None]
             self._left = current_shards(self._router, dict(moved))
             self.send()
             return

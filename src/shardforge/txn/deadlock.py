@@ -34,7 +34,7 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.membership import Membership
 
 SEARCH_SECONDS: Final = 0.05
-ROUNDS_TO_REPEAT: Final = 20
+FULL_SEARCH_ROUNDS: Final = 20
 """Interval, in rounds, at which old waits are searched again, in case a process did not respond."""
 _WAITERS_PER_SLICE: Final = 64
 
@@ -76,7 +76,7 @@ class DeadlockSearch:
     async def _round(self) -> None:
         waits = self._waits
         self._rounds += 1
-        due = dict(waits.unsearched if self._rounds % ROUNDS_TO_REPEAT else waits.numbered)
+        due = dict(waits.unsearched if self._rounds % FULL_SEARCH_ROUNDS else waits.numbered)
         waits.unsearched.clear()
         await unpatched.sleep(SEARCH_SECONDS)
         if await self._search([wait.txn for number, wait in due.items() if number in waits.numbered]):
@@ -92,19 +92,19 @@ class DeadlockSearch:
 
     async def _search(self, waiters: list[TxnId]) -> bool:
         graph: dict[TxnId, list[Edge]] = {}
-        places: dict[int, int] = {}  # the process of each edge, by the edge's identity
+        edge_processes: dict[int, int] = {}  # the process of each edge, by the edge's identity
         for incarnation, edge in await self._explore(waiters):
             graph.setdefault(edge.waiter, []).append(edge)
-            places[id(edge)] = incarnation
+            edge_processes[id(edge)] = incarnation
         cycles: list[list[Edge]] = []
         for cycle in find_cycles(waiters, lambda waiter: graph.get(waiter, ())):
             cycles.append(cycle)
             await yield_now()
-        for cycle in await self._confirmed(cycles, places):
+        for cycle in await self._confirmed(cycles, edge_processes):
             victim = choose_victim(cycle)
             try:
                 await self._membership.calls.to_process(
-                    places[id(victim)], RESOLVE, (victim, [edge.waiter for edge in cycle])
+                    edge_processes[id(victim)], RESOLVE, (victim, [edge.waiter for edge in cycle])
                 )
             except DatabaseError as error:
                 log.debug("could not resolve a deadlock, so the next search will retry: %s", error)
@@ -114,14 +114,14 @@ class DeadlockSearch:
     async def _explore(self, waiters: list[TxnId]) -> list[tuple[int, Edge]]:
         """Return all wait-for edges that are reachable from `waiters`, each with the incarnation of its process."""
         edges: dict[tuple[int, TxnId, int], tuple[int, Edge]] = {}
-        questions = [(self._membership.incarnation, waiter) for waiter in waiters]
-        asked: set[tuple[int, TxnId]] = set()
-        while questions:
-            asked.update(questions)
-            answers = await self._ask(questions)
-            for incarnation, found in answers.items():
+        queries = [(self._membership.incarnation, waiter) for waiter in waiters]
+        queried: set[tuple[int, TxnId]] = set()
+        while queries:
+            queried.update(queries)
+            responses = await self._ask(queries)
+            for incarnation, found in responses.items():
                 edges.update({(incarnation, edge.waiter, edge.number): (incarnation, edge) for edge in found.edges})
-            questions = [one for found in answers.values() for one in found.onward if one not in asked]
+            queries = [one for found in responses.values() for one in found.onward if one not in queried]
         return list(edges.values())
 
     async def _confirmed(self, cycles: list[list[Edge]], places: dict[int, int]) -> list[list[Edge]]:
@@ -138,9 +138,9 @@ class DeadlockSearch:
 
         return [cycle for cycle in cycles if all(map(stands, cycle, [*cycle[1:], cycle[0]]))]
 
-    async def _ask(self, questions: Iterable[tuple[int, TxnId]]) -> dict[int, Found]:
+    async def _ask(self, queries: Iterable[tuple[int, TxnId]]) -> dict[int, Found]:
         waiters: dict[int, list[TxnId]] = {}
-        for incarnation, waiter in questions:
+        for incarnation, waiter in queries:
             waiters.setdefault(incarnation, []).append(waiter)
         return dict(zip(waiters, await asyncio.gather(*map(self._trace_at, waiters, waiters.values())), strict=True))
 
@@ -156,7 +156,7 @@ class DeadlockSearch:
         blockers: dict[TxnId, None] = {}
         groups: set[TxnId] = set()
         for count, waiter in enumerate(reached, 1):
-            found.onward.extend((incarnation, waiter) for incarnation in self.places_of(waiter))
+            found.onward.extend((incarnation, waiter) for incarnation in self.waiting_processes(waiter))
             edges = [edge for wait in self._waits.of(waiter) for edge in self._edges(wait, groups)]
             for edge in edges + self._waits.session_edges(waiter):
                 found.edges.append(edge)
@@ -167,9 +167,9 @@ class DeadlockSearch:
             if not count % _WAITERS_PER_SLICE:
                 await yield_now()
         for blocker in blockers:
-            homes = self._incarnations_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
+            processes = self._incarnations_at(node_of_session(-blocker)) if blocker < 0 else [incarnation_of(blocker)]
             found.onward.extend(
-                (incarnation, blocker) for incarnation in homes if incarnation != self._membership.incarnation
+                (incarnation, blocker) for incarnation in processes if incarnation != self._membership.incarnation
             )
         return found
 
@@ -184,7 +184,7 @@ class DeadlockSearch:
             edges.append(Edge(group, wait.edge().blockers, 0, 0, overtakes=False))
         return edges
 
-    def places_of(self, txn: TxnId) -> list[int]:
+    def waiting_processes(self, txn: TxnId) -> list[int]:
         """Return the processes in which a transaction or lone change of this process may be waiting for a lock."""
         if txn in self._waits.away:
             return list(self._membership.roster)

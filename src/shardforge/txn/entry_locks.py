@@ -15,7 +15,7 @@ from shardforge.shard.calls.locks import PLAIN, Wish
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.calls.reads import Found, ReadKeys
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_in_turn, set_back, try_lock_row
+from shardforge.txn.locking import holds, is_worth_locking_ahead, lock_via_leader, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, WaitPolicy
 
 if TYPE_CHECKING:
@@ -39,14 +39,14 @@ async def follow_entry(
     locked = try_lock_row(transaction, row, strength, WaitPolicy.BLOCK)
     if locked is None:
         is_own = entry in await transaction.changed_among([entry])  # a written key must stay locked
-        locked = await lock_in_turn(transaction, row, strength, WaitPolicy.BLOCK, may_wait=is_own)
+        locked = await lock_via_leader(transaction, row, strength, WaitPolicy.BLOCK, may_wait=is_own)
     if locked.granted:
         if locked.value is None:  # the lock on the entry was lost
             raise serialization_failure()
         return True
     set_back(transaction, entry, before)
     row_before = transaction.locks.get(row)
-    locked = await lock_in_turn(transaction, row, strength, WaitPolicy.FOUND)
+    locked = await lock_via_leader(transaction, row, strength, WaitPolicy.FOUND)
     if locked.granted and await _newest(transaction, entry) == row:
         return True  # the row lock prevents the entry from changing
     set_back(transaction, row, row_before)

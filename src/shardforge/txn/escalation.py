@@ -39,7 +39,7 @@ async def escalate(transaction: Transaction, locks_max: int) -> None:
         spans.setdefault(kind, KeySpans()).add(keys)
     if streamed is not None:
         streamed.forget_keys()
-    await _tell_leaders(transaction)
+    await _send_span_locks(transaction)
     for keys in chosen.values():
         for start in range(0, len(keys), LOCKS_A_TURN):
             for key in each(keys[start : start + LOCKS_A_TURN]):
@@ -70,7 +70,7 @@ def _chosen(transaction: Transaction, locks_max: int) -> dict[SpanKind, list[byt
     return {(strength, written): keys for (strength, written), keys in found.items() if written or are_many}
 
 
-async def _tell_leaders(transaction: Transaction) -> None:
+async def _send_span_locks(transaction: Transaction) -> None:
     locks, streamed = transaction.row_locks, transaction.streamed
     written = KeySpans() if streamed is None else streamed.spans
     locks.abandoned = True  # the statement may be cancelled during these calls

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from shardforge.shard.calls.locks import LockFirst
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import note_lock
+from shardforge.txn.locking import record_lock
 from shardforge.txn.rows import Isolation
 
 if TYPE_CHECKING:
@@ -31,16 +31,16 @@ def may_lock_first(transaction: Transaction) -> bool:
 def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> list[bytes]:
     """Return the longest prefix of `keys` that are distinct, in one shard, and neither locked nor written yet."""
     router = transaction.coordinator.router
-    found: dict[bytes, None] = {}
+    candidates: dict[bytes, None] = {}
     first = keys[0]
     shard = None if first is None else router.shard_of(first)
     for key in keys:
-        if key is None or key in found or key in transaction.locks or key in transaction.writes.values:
+        if key is None or key in candidates or key in transaction.locks or key in transaction.writes.values:
             break
         if router.shard_of(key) is not shard:
             break
-        found[key] = None
-    return list(found)
+        candidates[key] = None
+    return list(candidates)
 
 
 async def lock_first(transaction: Transaction, keys: list[bytes], strength: LockStrength, count: int) -> list[bool]:
@@ -66,6 +66,6 @@ async def lock_first(transaction: Transaction, keys: list[bytes], strength: Lock
         if newest is not None:
             locks.enter(transaction, shard, granted.lock_epoch)
             locks.remember(keys[place], strength, newest)
-            note_lock(transaction, keys[place], strength, newest)
+            record_lock(transaction, keys[place], strength, newest)
     await transaction.settle_locks()
     return [newest is not None for newest in granted.rows]

@@ -35,7 +35,7 @@ from shardforge.storage.layout import DataDirectory
 from shardforge.storage.open_files import FilePool, budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.mirror import RocksMirror
-from shardforge.txn.lost_metadata import make_metadata_anew
+from shardforge.txn.lost_metadata import rebuild_metadata
 from shardforge.versions import OLDEST, ClusterVersion
 
 MIRRORS = "mirrors"
@@ -125,11 +125,11 @@ def open_host(
     budget = None if directory is None or engines else budget_of_process(config.sql.max_connections)
     if directory is None:
         shelf: Shelf = {} if in_memory is None else in_memory
-        shards = initial_shards(count, voters) if voters else [made for made, _ in shelf.values()]
+        shards = initial_shards(count, voters) if voters else [descriptor for descriptor, _ in shelf.values()]
         files_of: FilesOf = partial(files_in_memory, shelf)
     else:
         engines = engines or rocksdb_engines(config, memory)
-        make_metadata_anew(directory, engines, node)
+        rebuild_metadata(directory, engines, node)
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
         files_of = _in_folders(directory, engines)
     options = options or replica_options(config)

@@ -40,20 +40,20 @@ class LaterSpans:
         self._router = router
         self._copies = copies
         self._numbers: dict[Shard, list[int]] = {}
-        self._sorted = 0
+        self._grouped_until = 0
         self._timestamp = timestamp
         self._sent: dict[Shard, _Ended] = {}
         """The prefetched shards that the scan has not reached yet. Each future completes when its call ends."""
 
     def of(self, shard: Shard, current: int) -> list[int]:
         """Return the indexes of the later spans that lie entirely within `shard` and have not been fetched."""
-        if current >= self._sorted:
-            self._sorted = min(current + CHUNK_MAX, len(self._spans))
-            for number in range(current + 1, self._sorted):
+        if current >= self._grouped_until:
+            self._grouped_until = min(current + CHUNK_MAX, len(self._spans))
+            for number in range(current + 1, self._grouped_until):
                 start, end = self._spans[number]
-                holder, _, high = self._router.part(start, end)
+                span_shard, _, high = self._router.part(start, end)
                 if start < end == high:
-                    self._numbers.setdefault(holder, []).append(number)
+                    self._numbers.setdefault(span_shard, []).append(number)
         left = [number for number in self._numbers.get(shard, ()) if number > current and number not in self.fetched]
         self._numbers[shard] = left
         return left
@@ -70,19 +70,19 @@ class LaterSpans:
                 continue
             numbers = self.of(other, current)
             if numbers and self._copies.prepare(other, self._timestamp) is None:
-                ended = self._sent[other] = asyncio.get_running_loop().create_future()
+                done_future = self._sent[other] = asyncio.get_running_loop().create_future()
                 spans = [self._spans[number] for number in numbers]
-                other.call(replace(call, spans=spans), partial(self._answered, other, numbers, ended))
+                other.call(replace(call, spans=spans), partial(self._answered, other, numbers, done_future))
 
-    def _answered(self, shard: Shard, numbers: list[int], ended: _Ended, page: Scanned | DatabaseError) -> None:
+    def _answered(self, shard: Shard, numbers: list[int], done_future: _Ended, page: Scanned | DatabaseError) -> None:
         if isinstance(page, Scanned):
             self.fetched.update(zip(numbers, page.parts, strict=False))
             self.filtered += page.filtered
-        settle(ended, page)
+        settle(done_future, page)
 
     async def arrive(self, shard: Shard) -> bool:
         """Wait for the shard's prefetch call. Return False if there is none. Raises 57P03."""
-        ended = self._sent.pop(shard, None)
-        if ended is not None and not ended.done() and type(page := await ended) is ConsensusError:
+        done_future = self._sent.pop(shard, None)
+        if done_future is not None and not done_future.done() and type(page := await done_future) is ConsensusError:
             raise page  # a second call would wait just as long for a leader
-        return ended is not None
+        return done_future is not None

@@ -16,9 +16,9 @@ from shardforge.shard.calls.locks import PLAIN, Wish
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.txn.conditional_locks import lock_proposed, proposal
 from shardforge.txn.entry_locks import follow_entry, remote_wish
-from shardforge.txn.locking import holds, lock_in_turn, try_lock_row
+from shardforge.txn.locking import holds, lock_via_leader, try_lock_row
 from shardforge.txn.many_rows import try_lock_rows
-from shardforge.txn.row_locks import KEYS_A_CALL, try_fetch
+from shardforge.txn.row_locks import KEYS_A_CALL, prefetch_local
 from shardforge.txn.rows import Locked, WaitPolicy
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ _PREFETCH_KEYS_MIN: Final = limits.declare(__name__, "_PREFETCH_KEYS_MIN", 64, s
 """When at least this many rows are locked together, their newest versions are prefetched in one batch."""
 
 
-async def lock_portion(
+async def lock_next_batch(
     transaction: Transaction,
     wanted: Sequence[bytes],
     strength: LockStrength,
@@ -42,28 +42,28 @@ async def lock_portion(
     """
     start = len(result)
     keys = wanted[start : start + KEYS_A_CALL]
-    may_be_run = not are_entries and policy in (WaitPolicy.BLOCK, WaitPolicy.FOUND, WaitPolicy.REQUIRED)
-    if may_be_run and (together := try_lock_rows(transaction, keys, strength)) is not None:
-        result += together
+    may_batch = not are_entries and policy in (WaitPolicy.BLOCK, WaitPolicy.FOUND, WaitPolicy.REQUIRED)
+    if may_batch and (batch_locked := try_lock_rows(transaction, keys, strength)) is not None:
+        result += batch_locked
         return True
     locks, wish = transaction.row_locks, _wish_of(strength, policy, are_entries)
     is_plain = wish is PLAIN[strength]
     if len(keys) >= _PREFETCH_KEYS_MIN:
-        try_fetch(transaction.coordinator.router, keys)
-    own: dict[bytes, bytes | None] = {}
+        prefetch_local(transaction.coordinator.router, keys)
+    intents: dict[bytes, bytes | None] = {}
     if transaction.streamed is not None:
-        own = await locked_intents(transaction, keys, strength)
-    for place, key in enumerate(each(keys), start):
-        saves_calls = place < len(wanted) - 1 or locks.has_ahead or not is_plain
+        intents = await locked_intents(transaction, keys, strength)
+    for index, key in enumerate(each(keys), start):
+        saves_calls = index < len(wanted) - 1 or locks.has_ahead or not is_plain
         if saves_calls and remote_wish(transaction, key, wish) is not None:
-            await _ask_ahead(transaction, wanted[place : place + locks.ahead_max], wish)
-        if key in own:
-            locked = Locked(key, granted=True, value=own[key], changed=False)
+            await _lock_ahead(transaction, wanted[index : index + locks.ahead_max], wish)
+        if key in intents:
+            locked = Locked(key, granted=True, value=intents[key], changed=False)
         elif is_plain:
-            at_once = try_lock_row(transaction, key, strength, policy)
-            locked = at_once or await lock_in_turn(transaction, key, strength, policy)
+            immediate = try_lock_row(transaction, key, strength, policy)
+            locked = immediate or await lock_via_leader(transaction, key, strength, policy)
         else:
-            locked = await _lock_as_wished(transaction, key, strength, policy, wish)
+            locked = await _lock_with_wish(transaction, key, strength, policy, wish)
         result.append(locked)
         if policy is (WaitPolicy.REQUIRED if locked.value is None else WaitPolicy.NEW):
             return False
@@ -76,12 +76,12 @@ def _wish_of(strength: LockStrength, policy: WaitPolicy, are_entries: bool) -> W
     return Wish(strength, strength, strength) if are_entries else PLAIN[strength]
 
 
-async def _ask_ahead(transaction: Transaction, keys: Sequence[bytes], wish: Wish) -> None:
+async def _lock_ahead(transaction: Transaction, keys: Sequence[bytes], wish: Wish) -> None:
     wishes = [remote_wish(transaction, key, wish) for key in each(keys)]
     await transaction.row_locks.take_ahead(transaction, dict([one for one in wishes if one is not None]))
 
 
-async def _lock_as_wished(
+async def _lock_with_wish(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, wish: Wish
 ) -> Locked:
     """Lock a key proposed by ON CONFLICT, or an index entry together with the row that it points to."""
@@ -90,8 +90,8 @@ async def _lock_as_wished(
         if policy is WaitPolicy.PROPOSE:
             locked = await lock_proposed(transaction, key, strength)
         else:
-            at_once = try_lock_row(transaction, key, strength, policy)
-            locked = at_once or await lock_in_turn(transaction, key, strength, policy)
+            immediate = try_lock_row(transaction, key, strength, policy)
+            locked = immediate or await lock_via_leader(transaction, key, strength, policy)
         row = locked.value
         if row is None or wish.named is None or await follow_entry(transaction, key, before, row, strength):
             return locked
@@ -107,7 +107,7 @@ async def locked_intents(
     unbuffered = [key for key in keys if key not in transaction.writes.values]
     if transaction.row_locks.spans is None:
         return await transaction.intents_on([key for key in unbuffered if holds(transaction, key, strength)])
-    own = await transaction.intents_on(unbuffered)
+    intents = await transaction.intents_on(unbuffered)
     if strength <= LockStrength.NO_KEY_UPDATE:
-        return own
-    return {key: value for key, value in own.items() if holds(transaction, key, strength)}
+        return intents
+    return {key: value for key, value in intents.items() if holds(transaction, key, strength)}

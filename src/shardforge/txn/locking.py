@@ -1,8 +1,8 @@
 """Locks one row for a transaction, and determines which value of the locked row the transaction sees.
 
-`try_lock_row` is the fast path that needs no call, and `lock_in_turn` calls the row's leader. Both record the lock in
-the transaction and return the row's newest value. `Transaction.lock` uses them to lock many rows, and `row_locks` makes
-the calls.
+`try_lock_row` is the fast path that needs no call, and `lock_via_leader` calls the row's leader. Both record the lock
+in the transaction and return the row's newest value. `Transaction.lock` uses them to lock many rows, and `row_locks`
+makes the calls.
 
 A lock is taken *ahead* if it was requested in a batch before the statement reached its row. An *intent* is a write that
 a large transaction has already sent to its shard, so that its value is no longer in the write buffer.
@@ -83,7 +83,7 @@ def is_worth_locking_ahead(transaction: Transaction, key: bytes, wish: Wish) -> 
 
 
 def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Locked | None:
-    """Lock one row without a call. Return None if the row needs `lock_in_turn`.
+    """Lock one row without a call. Return None if the row needs `lock_via_leader`.
 
     No call is needed if the transaction has written or cached the row, if the row was locked in advance, or if its
     leader is in this process and can grant the lock immediately.
@@ -94,16 +94,16 @@ def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, p
     if transaction.may_be_intent(key) or (existing and transaction.isolation is not Isolation.READ_COMMITTED):
         return None  # whether the row exists depends on an intent or the snapshot, and reading either may wait
     locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(key)
-    leader, remembered = shard.local, locks.remembered(key)
-    if remembered is not None and holds(transaction, key, strength):
-        return _as_seen(transaction, key, remembered, strength, policy)
-    newest = locks.from_ahead(key, strength) if leader is None else leader.try_newest(key)
+    leader, cached = shard.local, locks.remembered(key)
+    if cached is not None and holds(transaction, key, strength):
+        return _as_seen(transaction, key, cached, strength, policy)
+    newest = locks.take_locked_ahead(key, strength) if leader is None else leader.try_newest(key)
     if newest is None:
         return None
     if newest[1] is None and _needs_row(policy) and not _is_own(transaction, key):
         if leader is None:
             locks.restore(key)
-        return _gone(transaction, key, newest[0])
+        return _missing_row(transaction, key, newest[0])
     if leader is not None and not (
         locks.try_enter(transaction, shard)
         and leader.try_lock(transaction.id, locks.next_step(), key, strength, newest[0])
@@ -111,11 +111,11 @@ def try_lock_row(transaction: Transaction, key: bytes, strength: LockStrength, p
         return None
     if existing:
         _note_by_key(transaction, key, strength)
-    note_lock(transaction, key, strength, newest)
+    record_lock(transaction, key, strength, newest)
     return _as_seen(transaction, key, newest, strength, policy)
 
 
-async def lock_in_turn(
+async def lock_via_leader(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, *, may_wait: bool = True
 ) -> Locked:
     """Lock one row by calling its leader, and wait in the row's queue if the policy allows it.
@@ -129,15 +129,15 @@ async def lock_in_turn(
             return Locked(key, granted=False, value=None, changed=False)
         wait = LockWaitPolicy.ALWAYS
     may_be_streamed = transaction.may_be_intent(key) and key not in transaction.writes.values
-    own = await transaction.intents_on((key,)) if may_be_streamed else None
-    if own and wait is not LockWaitPolicy.NEVER:
+    intents = await transaction.intents_on((key,)) if may_be_streamed else None
+    if intents and wait is not LockWaitPolicy.NEVER:
         wait = LockWaitPolicy.ALWAYS
-    ahead = transaction.row_locks.from_ahead(key, strength)
+    ahead = transaction.row_locks.take_locked_ahead(key, strength)
     row = (True, ahead) if ahead is not None else await transaction.row_locks.take(transaction, key, strength, wait)
-    if row[0] and own:
-        note_lock(transaction, key, strength, row[1])
-        return Locked(key, granted=True, value=own[key], changed=False)
-    return note_row(transaction, key, strength, policy, row)
+    if row[0] and intents:
+        record_lock(transaction, key, strength, row[1])
+        return Locked(key, granted=True, value=intents[key], changed=False)
+    return record_lock_result(transaction, key, strength, policy, row)
 
 
 def wait_policy(transaction: Transaction, key: bytes, policy: WaitPolicy) -> LockWaitPolicy:
@@ -158,7 +158,7 @@ def _is_own(transaction: Transaction, key: bytes) -> bool:
 # ---- recording a lock, and the row's visibility --------------------------------------------------
 
 
-def note_row(
+def record_lock_result(
     transaction: Transaction, key: bytes, strength: LockStrength, policy: WaitPolicy, row: tuple[bool, Entry]
 ) -> Locked:
     """Record a leader's response to `LockRow`, and return the row as the transaction sees it.
@@ -171,7 +171,7 @@ def note_row(
     before = transaction.locks.get(key)
     if policy is WaitPolicy.EXISTING:
         _note_by_key(transaction, key, strength)
-    note_lock(transaction, key, strength, newest)
+    record_lock(transaction, key, strength, newest)
     locked = _as_seen(transaction, key, newest, strength, policy)
     if locked.value is None and _needs_row(policy):
         set_back(transaction, key, before)
@@ -185,7 +185,7 @@ def _note_by_key(transaction: Transaction, key: bytes, strength: LockStrength) -
         transaction.row_locks.last_by_key = key, before
 
 
-def note_lock(transaction: Transaction, key: bytes, strength: LockStrength, newest: Entry) -> None:
+def record_lock(transaction: Transaction, key: bytes, strength: LockStrength, newest: Entry) -> None:
     """Record a granted lock in the transaction, and log it for ROLLBACK TO if it is new or stronger."""
     version = 0 if newest[1] is None else newest[0]
     held, record = transaction.locks.get(key), transaction.row_locks.last_record
@@ -218,7 +218,7 @@ def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: Lock
     return Locked(key, granted=True, value=value, changed=changed)
 
 
-def _gone(transaction: Transaction, key: bytes, version: int) -> Locked:
+def _missing_row(transaction: Transaction, key: bytes, version: int) -> Locked:
     """Return the result for an unlocked key without a row. Above READ COMMITTED, a concurrent deletion raises 40001."""
     changed = 0 < transaction.snapshot < version
     if changed and transaction.isolation is not Isolation.READ_COMMITTED:
@@ -239,7 +239,7 @@ def _not_granted(transaction: Transaction, key: bytes, newest: Entry, policy: Wa
         raise TransactionError("could not obtain lock on row", "55P03")
     version, value = newest
     if _needs_row(policy):
-        return _gone(transaction, key, version)
+        return _missing_row(transaction, key, version)
     if value is not None and policy is WaitPolicy.PROPOSE:
         return conflicting_row(transaction, key, version, value, held=False)
     if value is not None and transaction.isolation is Isolation.SERIALIZABLE and transaction.snapshot < version:

@@ -16,12 +16,12 @@ from shardforge.errors import DatabaseError
 from shardforge.shard.calls.lone_changes import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
 from shardforge.shard.calls.replies import Awaited, Reply
 from shardforge.shard.client.client import Shard
-from shardforge.txn.commit import ask_until_answered, unknown_outcome
+from shardforge.txn.commit import inquire_outcome, unknown_outcome
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
 
-_REFUSALS: Final = ("55P03", "40P01")
+_LOCK_WAIT_ERRORS: Final = ("55P03", "40P01")
 """The errors with which a leader ends a change's lock wait. The change is then permanently declined."""
 
 
@@ -31,7 +31,7 @@ class LoneChange:
     def __init__(self, coordinator: Coordinator, shard: Shard, key: bytes, reply: Reply[ChangeAnswer]) -> None:
         """Prepare the change. `shard` must have just been returned by `Coordinator.lone_shard`.
 
-        `reply` receives the leader's answer, error 40003, or one of the errors in `_REFUSALS`.
+        `reply` receives the leader's answer, error 40003, or one of the errors in `_LOCK_WAIT_ERRORS`.
         """
         self.undecided = False
         """Whether the change may still commit, in which case its table locks must be held (rule R7)."""
@@ -62,24 +62,24 @@ class LoneChange:
             awaited.give_up()
             self._begin_inquiry()
 
-    def _answered(self, answer: ChangeAnswer | DatabaseError) -> None:
+    def _answered(self, response: ChangeAnswer | DatabaseError) -> None:
         self._awaited = None
-        if not isinstance(answer, DatabaseError):
+        if not isinstance(response, DatabaseError):
             self._shard.answered.append(self.txn)
-            self._decided(answer)
-        elif answer.sqlstate in _REFUSALS:
+            self._decided(response)
+        elif response.sqlstate in _LOCK_WAIT_ERRORS:
             self._shard.answered.append(self.txn)
-            self._decided(DECLINED, answer)
+            self._decided(DECLINED, response)
         else:
             self._begin_inquiry()
-            if not self._shard.retired and answer.sqlstate == "57P03":  # do not keep the client waiting any longer
+            if not self._shard.retired and response.sqlstate == "57P03":  # do not keep the client waiting any longer
                 self._tell(unknown_outcome())
 
     def _begin_inquiry(self) -> None:
         self._coordinator.tasks.spawn(self._inquire()).add_done_callback(self.break_off)
 
     async def _inquire(self) -> None:
-        self._decided(await ask_until_answered(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
+        self._decided(await inquire_outcome(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
 
     def break_off(self, _cause: object) -> None:
         """Stop tracking the change. If the client has no reply yet, it gets 40003."""
@@ -87,19 +87,19 @@ class LoneChange:
         self._coordinator.write_gate.leave(self.txn)
         self._tell(unknown_outcome())
 
-    def _decided(self, answer: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
+    def _decided(self, response: ChangeAnswer, refusal: DatabaseError | None = None) -> None:
         coordinator = self._coordinator
         coordinator.write_gate.leave(self.txn)
         if self.txn not in coordinator.lone:  # this process has left the cluster, so the receipt may be gone
             self._tell(unknown_outcome())
             return
         del coordinator.lone[self.txn]
-        timestamp: int = answer.timestamp if isinstance(answer, ChangeMade) else 0
+        timestamp: int = response.timestamp if isinstance(response, ChangeMade) else 0
         coordinator.oracle.hear(timestamp)
         self.undecided = False
         if self.on_end is not None:
             self.on_end(timestamp > 0)
-        self._tell(answer if refusal is None else refusal)
+        self._tell(response if refusal is None else refusal)
 
     def _tell(self, outcome: ChangeAnswer | DatabaseError) -> None:
         reply, self._reply = self._reply, None

@@ -35,14 +35,14 @@ NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
 """Placeholder for a shard about which nothing is known."""
 
 
-def make_metadata_anew(directory: DataDirectory, engines: Engines, node: NodeId) -> None:
+def rebuild_metadata(directory: DataDirectory, engines: Engines, node: NodeId) -> None:
     """Rebuild the metadata of each shard that needs it. Blocks. Raises DamageError if a shard's span is unknown."""
     if directory.identity.members != (node,):
         return
     known, lost = joined_shards(directory)
     if not lost:
         return
-    folders = {shard: _folder_that_counts(directory, engines, directory.shard(shard).path) for shard in lost}
+    folders = {shard: _newest_engine_folder(directory, engines, directory.shard(shard).path) for shard in lost}
     found = _shards(directory, engines, known, folders, node)
     for number, damage in lost.items():
         shard = found.get(number)
@@ -77,20 +77,20 @@ def _shards(
             found[number] = replace(shard, id=number)
     unknown = folders.keys() - found.keys()
     count = min(max(1, len(known) + len(folders) - 1), BUCKETS)
-    first = [one for one in initial_shards(count, (node,)) if one.id in unknown]
-    if tiles([*known, *found.values(), *first]):  # the initial ranges fit, so these shards were never split
-        found |= {shard.id: shard for shard in first}
+    initial = [one for one in initial_shards(count, (node,)) if one.id in unknown]
+    if tiles([*known, *found.values(), *initial]):  # the initial ranges fit, so these shards were never split
+        found |= {shard.id: shard for shard in initial}
     return found
 
 
-def _folder_that_counts(directory: DataDirectory, engines: Engines, shard: Path) -> Path:
+def _newest_engine_folder(directory: DataDirectory, engines: Engines, shard: Path) -> Path:
     """Return the engine directory with the highest applied index. A crash may have left older ones behind."""
     files = directory.files
     folders = [path for path in matching(files, shard, f"{DATA}*") if files.status(path).is_folder] or [shard / DATA]
-    return max(folders, key=lambda path: (_applied(directory, engines, path), files.status(path).modified_ns))
+    return max(folders, key=lambda path: (_applied_index(directory, engines, path), files.status(path).modified_ns))
 
 
-def _applied(directory: DataDirectory, engines: Engines, folder: Path) -> int:
+def _applied_index(directory: DataDirectory, engines: Engines, folder: Path) -> int:
     try:
         return _read(directory, engines, folder, lambda engine: applied_of(engine).index) or 0
     except DamageError:

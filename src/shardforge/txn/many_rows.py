@@ -18,7 +18,7 @@ from shardforge.shard.leader.local import RUN_KEYS_MIN
 from shardforge.shard.locks.key_spans import KeySpans, bounds_of
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.state.descriptor import META_START
-from shardforge.txn.locking import note_lock
+from shardforge.txn.locking import record_lock
 from shardforge.txn.rows import HeldLock, Locked
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
     `before` is the number of rows that the statement has already locked. Once those are too many to track individually,
     further runs take span locks directly, as the next escalation would do anyway.
     """
-    shard, locks, coordinator = _plain_shard(transaction, keys), transaction.row_locks, transaction.coordinator
+    shard, locks, coordinator = _run_shard(transaction, keys), transaction.row_locks, transaction.coordinator
     if shard is None or not transaction.snapshot:
         return False
     as_spans = locks.spans is not None and coordinator.memory.are_many(before) and max(keys) < META_START
@@ -51,13 +51,13 @@ async def lock_run(transaction: Transaction, keys: Sequence[bytes], strength: Lo
         assert locks.spans is not None, "it has escalated"
         locks.spans.setdefault((strength, False), KeySpans()).widen(bounds_of(sorted(keys)))
     else:
-        _note_locks(transaction, keys, strength, answer.versions)
+        _record_locks(transaction, keys, strength, answer.versions)
     return True
 
 
 def try_lock_rows(transaction: Transaction, keys: Sequence[bytes], strength: LockStrength) -> list[Locked] | None:
     """Like `lock_run`, but only for a leader in this process. Return the rows, or None if they were not locked."""
-    shard = _plain_shard(transaction, keys)
+    shard = _run_shard(transaction, keys)
     if shard is None or shard.local is None:
         return None
     locks, rows = transaction.row_locks, shard.local.try_rows(keys)
@@ -68,30 +68,30 @@ def try_lock_rows(transaction: Transaction, keys: Sequence[bytes], strength: Loc
         return None
     if not shard.local.try_lock_rows(transaction.id, locks.next_step(), keys, strength, rows):
         return None
-    _note_locks(transaction, keys, strength, versions)
-    return [Locked(key, granted=True, value=rows[place][1], changed=False) for place, key in enumerate(keys)]
+    _record_locks(transaction, keys, strength, versions)
+    return [Locked(key, granted=True, value=rows[index][1], changed=False) for index, key in enumerate(keys)]
 
 
-def _note_locks(
+def _record_locks(
     transaction: Transaction, keys: Sequence[bytes], strength: LockStrength, versions: Sequence[int]
 ) -> None:
     held = transaction.locks
     if held.has_any(keys):
-        for place, key in enumerate(keys):
-            note_lock(transaction, key, strength, (versions[place], b""))
+        for index, key in enumerate(keys):
+            record_lock(transaction, key, strength, (versions[index], b""))
         return
     if transaction.savepoints is not None:
         transaction.savepoints.lock_log += [(key, None) for key in keys]
     record = HeldLock(strength, Timestamp(versions[0]))
-    for place, key in enumerate(keys):
-        if versions[place] != record.version:
-            record = HeldLock(strength, Timestamp(versions[place]))
+    for index, key in enumerate(keys):
+        if versions[index] != record.version:
+            record = HeldLock(strength, Timestamp(versions[index]))
         held[key] = record
 
 
 async def locked_values(transaction: Transaction, keys: Sequence[bytes]) -> list[bytes] | None:
     """Return the values of a run that is covered by row or span locks, or None if `lock` has to read them."""
-    shard = _plain_shard(transaction, keys)
+    shard = _run_shard(transaction, keys)
     if shard is None:
         return None
     values: list[bytes] = []
@@ -107,7 +107,7 @@ async def locked_values(transaction: Transaction, keys: Sequence[bytes]) -> list
     return values
 
 
-def _plain_shard(transaction: Transaction, keys: Sequence[bytes]) -> Shard | None:
+def _run_shard(transaction: Transaction, keys: Sequence[bytes]) -> Shard | None:
     """Return the shard of the keys if they form a run, and None otherwise."""
     if len(keys) < RUN_KEYS_MIN or not transaction.row_locks.is_plain:
         return None

@@ -41,16 +41,16 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
     """
     oracle, node = services.oracle, services.host.node
     while True:
-        asked_ns, former = services.clock.monotonic_ns(), oracle.roster.incarnation_at(node)
+        requested_ns, former = services.clock.monotonic_ns(), oracle.roster.incarnation_at(node)
         try:
-            given = await oracle.ask(Join(node, former))
+            response = await oracle.ask(Join(node, former))
         except ConsensusError as error:
             if services.client.failure(services.client.router.shard_of(META_START)) is not None:
                 raise
             log.debug("this process has not joined the roster yet: %s", error)
         else:
-            if given and given[0] in oracle.members:
-                return Membership(services, snapshots, given[0], asked_ns)
+            if response and response[0] in oracle.members:
+                return Membership(services, snapshots, response[0], requested_ns)
         # Sleep unless the roster has changed, because a call to a local controller never yields to the event loop.
         if oracle.roster.incarnation_at(node) == former:
             await services.clock.sleep(AGAIN_SECONDS)
@@ -59,7 +59,7 @@ async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
 class Membership:
     """This process's entry on the roster, from `join` until the process leaves or is declared dead."""
 
-    def __init__(self, services: ShardServices, snapshots: Snapshots, incarnation: int, asked_ns: int) -> None:
+    def __init__(self, services: ShardServices, snapshots: Snapshots, incarnation: int, requested_ns: int) -> None:
         self.incarnation = incarnation
         self.listeners: list[Callable[[], None]] = []
         """Callbacks that run when the roster changes."""
@@ -70,7 +70,7 @@ class Membership:
         self._oracle = services.oracle
         self._snapshots = snapshots
         self._now_ns = services.clock.monotonic_ns
-        self._until_ns = asked_ns + LEASE_NS
+        self._lease_expiry_ns = requested_ns + LEASE_NS
         self._renews = True
         self._changed = Signal()
         self._tasks = Tasks()
@@ -112,7 +112,7 @@ class Membership:
 
     def _end(self) -> None:
         if self.alive:
-            self.alive, self._until_ns = False, 0
+            self.alive, self._lease_expiry_ns = False, 0
             self._oracle.listeners.remove(self._on_roster)
             self._changed.send()
             settle(self.ended, None)
@@ -138,16 +138,16 @@ class Membership:
 
     def held(self) -> bool:
         """Whether the lease is valid, which guarantees that this process has not been declared dead."""
-        return self._now_ns() < self._until_ns
+        return self._now_ns() < self._lease_expiry_ns
 
     def give_up_lease(self) -> None:
         """Give up the lease permanently. From now on this process may be declared dead at any time."""
-        self._renews, self._until_ns = False, min(self._until_ns, self._now_ns())
+        self._renews, self._lease_expiry_ns = False, min(self._lease_expiry_ns, self._now_ns())
 
     def check_in_touch(self) -> None:
         """Raise the same errors as `check`, and 57P03 if no controller has responded for `UNREACHABLE_SECONDS`."""
         self.check()
-        if (self._now_ns() - self._until_ns) / 1e9 > UNREACHABLE_SECONDS - LEASE_SECONDS:
+        if (self._now_ns() - self._lease_expiry_ns) / 1e9 > UNREACHABLE_SECONDS - LEASE_SECONDS:
             raise _no_controller()
 
     async def wait(self) -> None:
@@ -159,11 +159,11 @@ class Membership:
 
     async def renew(self) -> None:
         """Renew the lease, and receive the garbage collection horizon. Raises 57P03."""
-        oracle, asked_ns = self._oracle, self._now_ns()
-        oldest = min(self._snapshots.oldest(oracle.last), oracle.awaited_from)
+        oracle, requested_ns = self._oracle, self._now_ns()
+        oldest = min(self._snapshots.oldest(oracle.last), oracle.pending_lower_bound)
         call = Renew(oracle.roster.version, self.incarnation, oldest, oracle.timeline.newest)
         if await oracle.ask(call) and self.alive and self._renews:
-            self._until_ns = max(self._until_ns, asked_ns + LEASE_NS)
+            self._lease_expiry_ns = max(self._lease_expiry_ns, requested_ns + LEASE_NS)
             self._changed.send()
 
     async def _ask(self) -> None:

@@ -26,7 +26,7 @@ class Newest(Reader):
 
     def __init__(self, coordinator: Coordinator) -> None:
         super().__init__(coordinator)
-        self._within: Transaction | None = None
+        self._transaction: Transaction | None = None
         self._no_writes = self.writes
         self._timestamp = Timestamp(0)
 
@@ -35,15 +35,15 @@ class Newest(Reader):
 
         The statement reads at `timestamp`, or reads the newest versions if that is 0.
         """
-        self._within, self._timestamp, self.missing = transaction, timestamp, None
+        self._transaction, self._timestamp, self.missing = transaction, timestamp, None
         self.writes = self._no_writes if transaction is None else transaction.writes
 
     def _value(self, key: bytes) -> bytes | None:
-        within, coordinator = self._within, self.coordinator
+        transaction, coordinator = self._transaction, self.coordinator
         if self._timestamp and key not in self.writes.values:
             entry = try_version(coordinator.router.shard_of(key), key, self._timestamp)
         else:
-            entry = coordinator.try_newest(key) if within is None else within.try_newest(key)
+            entry = coordinator.try_newest(key) if transaction is None else transaction.try_newest(key)
         if entry is None:
             self.missing = coordinator.router.shard_of(key)
             raise DeclinedError
@@ -71,6 +71,6 @@ class Newest(Reader):
     ) -> Scan:
         """Open a scan at the latest known timestamp. The scan declines if it encounters a commit in progress."""
         self.snapshot = self._timestamp or self.coordinator.newest_timestamp()
-        if not self.snapshot or not (self._within is None or self._within.sees_newest):
+        if not self.snapshot or not (self._transaction is None or self._transaction.sees_newest):
             raise DeclinedError
         return super().open_scan(spans, most, reverse=reverse)

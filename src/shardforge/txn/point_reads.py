@@ -65,56 +65,56 @@ async def stored_values(transaction: Transaction, keys: Sequence[bytes], timesta
 async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[Entry]:
     """Like `values_at`, but also return the timestamp of each value."""
     found: list[Entry] = []
-    left: list[int] = []
+    missing: list[int] = []
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
             yield_point()
         entry = try_version(coordinator.router.shard_of(key), key, timestamp)
         if entry is None:
             takes_long()
-            left.append(len(found))
+            missing.append(len(found))
         found.append((0, None) if entry is None else entry)
-    for first in range(0, len(left), KEYS_A_CALL):
-        await _ask_for(coordinator, keys, timestamp, found, left[first : first + KEYS_A_CALL])
+    for first in range(0, len(missing), KEYS_A_CALL):
+        await _fetch_versions(coordinator, keys, timestamp, found, missing[first : first + KEYS_A_CALL])
     return found
 
 
-async def _ask_for(
-    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[Entry], left: list[int]
+async def _fetch_versions(
+    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[Entry], missing: list[int]
 ) -> None:
-    """Read the keys at the indexes `left`, and store their versions in `found`.
+    """Read the keys at the indexes `missing`, and store their versions in `found`.
 
     A shard that has a readable copy on this machine is read there, once the copy has caught up with `timestamp`. The
     leaders of the other shards are called meanwhile.
     """
     may_prepare = True
-    while left:
-        wanted: dict[Shard, list[int]] = {}
-        for place in left:
-            wanted.setdefault(coordinator.router.shard_of(keys[place]), []).append(place)
+    while missing:
+        by_shard: dict[Shard, list[int]] = {}
+        for index in missing:
+            by_shard.setdefault(coordinator.router.shard_of(keys[index]), []).append(index)
         preparing: list[tuple[Shard, Later[Done], list[int]]] = []
-        for shard in list(wanted) if may_prepare else ():
+        for shard in list(by_shard) if may_prepare else ():
             prepared = coordinator.copies.prepare(shard, timestamp)
             if prepared is not None:
-                preparing.append((shard, prepared, wanted.pop(shard)))
+                preparing.append((shard, prepared, by_shard.pop(shard)))
         may_prepare = False
-        answers = await ask_all(
-            [(shard, ReadKeys([keys[place] for place in places], timestamp)) for shard, places in wanted.items()]
+        responses = await ask_all(
+            [(shard, ReadKeys([keys[index] for index in indexes], timestamp)) for shard, indexes in by_shard.items()]
         )
-        left = []
-        for places, answer in zip(wanted.values(), answers, strict=True):
-            versions = () if answer is None else answer.versions
-            for place, version in zip(places, versions, strict=False):
-                found[place] = version
-            left += places[len(versions) :]
-        for shard, prepared, places in preparing:
+        missing = []
+        for indexes, response in zip(by_shard.values(), responses, strict=True):
+            versions = () if response is None else response.versions
+            for index, version in zip(indexes, versions, strict=False):
+                found[index] = version
+            missing += indexes[len(versions) :]
+        for shard, prepared, indexes in preparing:
             await prepared.wait()
-            for place in each(places):
-                entry = try_version(shard, keys[place], timestamp)
+            for index in each(indexes):
+                entry = try_version(shard, keys[index], timestamp)
                 if entry is None:
-                    left.append(place)
+                    missing.append(index)
                 else:
-                    found[place] = entry
+                    found[index] = entry
 
 
 async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -126,20 +126,20 @@ async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[byte
     if reads is None and not transaction.has_written:
         return await stored_values(transaction, keys, timestamp)
     found: list[bytes | None] = []
-    stored: list[int] = []
+    stored_indexes: list[int] = []
     intents: dict[bytes, bytes | None] = {}
     if streamed is not None:
         intents = await streamed.values(transaction, [key for key in each(keys) if writes.seen(key)[0] is None])
     for key in each(keys):
-        seen, own = writes.seen(key)
+        is_written, own_value = writes.seen(key)
         if key in intents:
-            own = intents[key]
-        elif not seen:
-            stored.append(len(found))
+            own_value = intents[key]
+        elif not is_written:
+            stored_indexes.append(len(found))
             if reads is not None:
                 reads.keys[key] = None
-        found.append(own)
-    values = await stored_values(transaction, [keys[place] for place in stored], timestamp)
-    for place, value in zip(stored, values, strict=True):
-        found[place] = value
+        found.append(own_value)
+    values = await stored_values(transaction, [keys[index] for index in stored_indexes], timestamp)
+    for index, value in zip(stored_indexes, values, strict=True):
+        found[index] = value
     return found

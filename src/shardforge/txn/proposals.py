@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.shard.calls.locks import Wish
 from shardforge.shard.locks.locks import LockStrength
-from shardforge.txn.locking import lock_in_turn, set_back, try_lock_row
+from shardforge.txn.locking import lock_via_leader, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, Locked, WaitPolicy
 
 if TYPE_CHECKING:
@@ -55,10 +55,10 @@ async def meet(transaction: Transaction, proposal: Proposal, strength: LockStren
 
 async def _first_in_use(transaction: Transaction, keys: Sequence[bytes]) -> bytes | None:
     """Lock keys without waiting. Stop at the first one that has a row or another holder, and return it."""
-    whole, policy = LockStrength.UPDATE, WaitPolicy.BLOCK
+    exclusive, policy = LockStrength.UPDATE, WaitPolicy.BLOCK
     for key in keys:
-        at_once = try_lock_row(transaction, key, whole, policy)
-        locked = at_once or await lock_in_turn(transaction, key, whole, policy, may_wait=False)
+        immediate = try_lock_row(transaction, key, exclusive, policy)
+        locked = immediate or await lock_via_leader(transaction, key, exclusive, policy, may_wait=False)
         if not locked.granted or locked.value is not None:
             return key
     return None

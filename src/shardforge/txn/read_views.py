@@ -42,14 +42,14 @@ class ReadView:
     def enter(self) -> None:
         """Push the view onto the transaction's stack."""
         self.outer, self._transaction.view = self._transaction.view, self
-        self._exchange()
+        self._swap_snapshots()
 
     def leave(self) -> None:
         """Pop the view from the transaction's stack."""
         self._transaction.view, self.outer = self.outer, None
-        self._exchange()
+        self._swap_snapshots()
 
-    def _exchange(self) -> None:
+    def _swap_snapshots(self) -> None:
         if self.snapshot is not None:
             self.snapshot, self._transaction.snapshot = self._transaction.snapshot, self.snapshot
 

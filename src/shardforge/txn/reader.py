@@ -14,7 +14,7 @@ from shardforge.shard.client.client import Shard
 from shardforge.shard.replica.reader import VersionReader
 from shardforge.storage.past_damage import Gap
 from shardforge.txn.bulk.streamed import Streamed
-from shardforge.txn.chunks import chunks_of, count_spans, own_chunks
+from shardforge.txn.chunks import chunks_of, count_spans, owned_chunks
 from shardforge.txn.remote_filter import IndexKeys, RemoteFilter, filter_of_owner
 from shardforge.txn.rows import ReadSet
 from shardforge.txn.scan import CHUNK_MAX, CHUNK_MIN, UNLIMITED, Chunk, Head, Scan, heads
@@ -96,7 +96,7 @@ class Reader(ABC):
         """
         spans = [(max(start, low), high) for low, high in keys.whole() if start < high]
         scan, owns = self.open_scan(spans, reverse=False, remote_filter=filter_of_owner(keys)), keys.owner()
-        return chunks_of(scan, CHUNK_MIN) if owns is None else own_chunks(scan, owns)
+        return chunks_of(scan, CHUNK_MIN) if owns is None else owned_chunks(scan, owns)
 
     def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int]:
         """Count the rows in the spans, yielding partial counts. The span bounds must be key prefixes."""

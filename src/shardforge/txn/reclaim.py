@@ -28,7 +28,7 @@ class ReclaimedLocks:
         self._incarnation = incarnation
         self._live = live
         self._lone = lone
-        self._begun: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
+        self._in_progress: dict[ShardId, tuple[int, Iterator[tuple[Transaction, list[bytes]]]]] = {}
         """For each shard with a reclaim in progress, the leader's tenure and the keys that remain to be examined.
 
         A *tenure* identifies one period of leadership, so a page request from another leader is rejected.
@@ -43,11 +43,11 @@ class ReclaimedLocks:
         if incarnation != self._incarnation:
             return [], False
         shard, span = location.descriptor.id, location.descriptor.span
-        tenure, left = self._begun.pop(shard, (0, iter(()))) if page else (location.tenure, self._portions(span))
+        tenure, left = self._in_progress.pop(shard, (0, iter(()))) if page else (location.tenure, self._portions(span))
         if tenure != location.tenure:
             raise MovedError
         claims: list[ReclaimedLock] = []
-        looked = 0
+        examined = 0
         for transaction, keys in left:
             if transaction.id in self._live:
                 held = [(key, transaction.locks.get(key)) for key in keys if span.start <= key < span.end]
@@ -56,9 +56,9 @@ class ReclaimedLocks:
                 streaming = transaction.state is not TxnState.PREWRITING
                 spans = () if keys else transaction.row_locks.spans_in(span)
                 claims.append(ReclaimedLock(transaction.id, lock_epoch, streaming, locks, spans))
-            looked += len(keys)
-            if looked >= KEYS_A_PAGE:
-                self._begun[shard] = tenure, left
+            examined += len(keys)
+            if examined >= KEYS_A_PAGE:
+                self._in_progress[shard] = tenure, left
                 return claims, True
         return claims, False
 

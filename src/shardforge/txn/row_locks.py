@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
     from shardforge.txn.transaction import Transaction
 
-FREED_SECONDS: Final = 0.2
+RELEASE_WAIT_SECONDS: Final = 0.2
 """How long a client waits for a leader to release a few locks. The call continues after this timeout."""
 KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 256, small=3)
 """Number of keys whose newest versions are read in one batch, which takes a millisecond or two."""
@@ -120,13 +120,13 @@ class RowLocks:
         self._ahead: dict[bytes, _Ahead] | None = None
         self.keeps_ahead = False
         """Whether locks taken ahead outlive the statement, because the following statements need them."""
-        self._withdrawn = 0
+        self._withdrawn_step = 0
         """The step of the last abandoned `LockEach`."""
         self.ahead_max = LOCKS_A_TURN
         """Maximum number of rows to lock ahead. It is lowered once the transaction has had to release such locks."""
         self.referenced: set[bytes] | None = None
         """A subset of the keys in `held` that have a committed row, which no other transaction can delete."""
-        self._returned: dict[Shard, Returned] | None = None
+        self._queued_releases: dict[Shard, Returned] | None = None
         """The queued releases and downgrades for each shard."""
         self.returning: asyncio.Task[None] | None = None
         """The task that sends the queued releases."""
@@ -180,12 +180,12 @@ class RowLocks:
 
     async def check(self) -> None:
         """Raise 40001 if the transaction has lost any of its locks (rule R4). Raises 57P03."""
-        answers: Sequence[object] = [None]
-        while None in answers:
+        responses: Sequence[object] = [None]
+        while None in responses:
             lock_epochs = [
                 (shard, lock_epoch) for shard, lock_epoch in self.present().items() if lock_epoch != NO_LOCKS
             ]
-            answers = await ask_all(
+            responses = await ask_all(
                 [(shard, Check(self._txn, lock_epoch, INFINITY, None)) for shard, lock_epoch in lock_epochs]
             )
 
@@ -201,7 +201,7 @@ class RowLocks:
 
         Otherwise return False.
         """
-        lock_epoch = None if shard.local is None or self._returned else shard.local.lock_epoch
+        lock_epoch = None if shard.local is None or self._queued_releases else shard.local.lock_epoch
         if lock_epoch is not None:
             self.enter(transaction, shard, lock_epoch)
         return lock_epoch is not None
@@ -228,11 +228,11 @@ class RowLocks:
                 self.ahead_max = KEYS_A_CALL
                 self._ahead = {other: one for other, one in self._ahead.items() if one.is_known}
         if self.returning is not None and wait is not LockWaitPolicy.NEVER:
-            await self.wait_until_freed()  # a lock that is still being released could cause a false deadlock
+            await self.wait_for_releases()  # a lock that is still being released could cause a false deadlock
         while True:
             shard = self._coordinator.router.shard_of(key)
-            if self._returned:
-                await self._return_to(shard)
+            if self._queued_releases:
+                await self._send_releases_to(shard)
             try:
                 granted = await shard.ask(self.request(transaction, shard, key, strength, wait))
             except MovedError:
@@ -247,7 +247,7 @@ class RowLocks:
     @property
     def is_plain(self) -> bool:
         """Whether `request` can be used immediately, because no lock was taken ahead and no release is queued."""
-        return self._ahead is None and not self._returned
+        return self._ahead is None and not self._queued_releases
 
     def request(
         self, transaction: Transaction, shard: Shard, key: bytes, strength: LockStrength, wait: LockWaitPolicy
@@ -299,7 +299,7 @@ class RowLocks:
         If index entries point to rows in other shards, those rows take a second round trip. With `serial`, this also
         locks the key of a sequence's next value, and returns that value if one was allocated.
         """
-        value = await self._ask_ahead(transaction, rows, serial)
+        value = await self._request_ahead(transaction, rows, serial)
         named: dict[bytes, Wish] = {}
         for key, wish in rows.items():
             if wish.named is not None and self._ahead is not None and key in self._ahead:
@@ -307,78 +307,78 @@ class RowLocks:
                 if entry is not None and entry[1] is not None and not self._holds(entry[1], wish.named):
                     named[entry[1]] = PLAIN[wish.named]
         if named:
-            await self._ask_ahead(transaction, named, None)
+            await self._request_ahead(transaction, named, None)
         return value
 
     def _holds(self, key: bytes, strength: LockStrength) -> bool:
         held = self.held.get(key)
         return held is not None and held.strength >= strength
 
-    async def _ask_ahead(
+    async def _request_ahead(
         self, transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None
     ) -> int | None:
         """Make one round trip of `take_ahead`."""
-        portions = self._portions(rows)
-        for shard in [portion[0] for portion in portions] + ([] if serial is None else [serial.shard]):
+        batches = self._plan_calls(rows)
+        for shard in [batch[0] for batch in batches] + ([] if serial is None else [serial.shard]):
             self.enter(transaction, shard)
-            if self._returned:
-                await self._return_to(shard)
+            if self._queued_releases:
+                await self._send_releases_to(shard)
         txn, step = self._txn, self.next_step()  # one step for all calls, since they may be reordered
         calls: list[tuple[Shard, Call[GrantedEach | NextLocked]]] = [
-            (shard, LockEach(txn, step, parts)) for shard, parts in portions
+            (shard, LockEach(txn, step, parts)) for shard, parts in batches
         ]
         if serial is not None:
             calls.append((serial.shard, LockNext(txn, step, serial.data)))
         try:
-            answers = await ask_all(calls)
+            responses = await ask_all(calls)
         except BaseException:
-            self.abandoned, self._withdrawn = True, step
-            for shard, parts in portions:
+            self.abandoned, self._withdrawn_step = True, step
+            for shard, parts in batches:
                 self.withdraw(transaction, shard, [key for _, keys in parts for key in keys])
             raise
-        for (shard, parts), answer in zip(portions, answers, strict=False):
-            if isinstance(answer, GrantedEach):
-                self._note_ahead(transaction, shard, parts, answer)
-        if serial is None or not isinstance(allocated := answers[-1], NextLocked):
+        for (shard, parts), response in zip(batches, responses, strict=False):
+            if isinstance(response, GrantedEach):
+                self._record_ahead(transaction, shard, parts, response)
+        if serial is None or not isinstance(allocated := responses[-1], NextLocked):
             return None
         if allocated.keys:
             granted = GrantedEach(allocated.granted.lock_epoch, [allocated.granted.rows], ())
-            self._note_ahead(transaction, serial.shard, [(PLAIN[LockStrength.UPDATE], list(allocated.keys))], granted)
+            self._record_ahead(transaction, serial.shard, [(PLAIN[LockStrength.UPDATE], list(allocated.keys))], granted)
         return allocated.value
 
-    def _portions(self, rows: Mapping[bytes, Wish]) -> list[tuple[Shard, list[Part]]]:
+    def _plan_calls(self, rows: Mapping[bytes, Wish]) -> list[tuple[Shard, list[Part]]]:
         """Divide the remote rows that have not been requested yet into calls."""
-        wanted: dict[Shard, dict[Wish, list[bytes]]] = {}
+        by_shard: dict[Shard, dict[Wish, list[bytes]]] = {}
         for key, wish in rows.items():
             shard = self._coordinator.router.shard_of(key)
             if shard.local is None and not self.is_ahead(key):
-                wanted.setdefault(shard, {}).setdefault(wish, []).append(key)
-        portions: list[tuple[Shard, list[Part]]] = []
-        for shard, by_wish in wanted.items():
+                by_shard.setdefault(shard, {}).setdefault(wish, []).append(key)
+        batches: list[tuple[Shard, list[Part]]] = []
+        for shard, by_wish in by_shard.items():
             room = 0
             for wish, keys in by_wish.items():
                 for first in range(0, len(keys), KEYS_A_CALL):
-                    some = keys[first : first + KEYS_A_CALL]
-                    if len(some) > room:
-                        portions.append((shard, []))
+                    batch = keys[first : first + KEYS_A_CALL]
+                    if len(batch) > room:
+                        batches.append((shard, []))
                         room = KEYS_A_CALL
-                    portions[-1][1].append((wish, some))
-                    room -= len(some)
-        return portions
+                    batches[-1][1].append((wish, batch))
+                    room -= len(batch)
+        return batches
 
-    def _note_ahead(self, transaction: Transaction, shard: Shard, parts: list[Part], granted: GrantedEach) -> None:
+    def _record_ahead(self, transaction: Transaction, shard: Shard, parts: list[Part], granted: GrantedEach) -> None:
         if shard.retired:
             return
         for (wish, keys), rows in zip(parts, granted.parts, strict=False):
             for key, row in zip(keys, rows, strict=True):
                 present = None if row is None or row[1][1] is None else wish.present
-                self._note_row(key, _Ahead(shard, wish.vacant if present is None else present, row))
+                self._record_ahead_row(key, _Ahead(shard, wish.vacant if present is None else present, row))
                 if row is not None and row[0]:
                     self.enter(transaction, shard, granted.lock_epoch)
         for key, strength, row in granted.named:
-            self._note_row(key, _Ahead(shard, strength, row))
+            self._record_ahead_row(key, _Ahead(shard, strength, row))
 
-    def _note_row(self, key: bytes, ahead: _Ahead) -> None:
+    def _record_ahead_row(self, key: bytes, ahead: _Ahead) -> None:
         """Record the leader's response for a row that was requested ahead.
 
         The same row can also be locked through an index entry or a sequence. The response with the stronger lock is
@@ -404,7 +404,7 @@ class RowLocks:
         ahead = None if self._ahead is None else self._ahead.get(key)
         return ahead is not None and (ahead.newest is None or ahead.newest[1] is not None)
 
-    def from_ahead(self, key: bytes, strength: LockStrength) -> Entry | None:
+    def take_locked_ahead(self, key: bytes, strength: LockStrength) -> Entry | None:
         """Consume and return the version of a row that was locked ahead with this strength.
 
         The caller records the lock.
@@ -418,7 +418,7 @@ class RowLocks:
         self.remember(key, strength, ahead.newest)
         return ahead.newest
 
-    def met_ahead(self, key: bytes) -> Entry | None:
+    def take_conflict_ahead(self, key: bytes) -> Entry | None:
         """Consume and return the version of a conflicting row that ON CONFLICT read ahead without locking it."""
         rows = self._ahead
         return None if rows is None or key not in rows or rows[key].met is None else rows.pop(key).met
@@ -455,55 +455,55 @@ class RowLocks:
         if self.claims is not None and held is None:
             self.claims.discard(key)
         kept = None if held is None else held.strength
-        if shard.local is not None and not self._returned and shard.local.try_unlock(self._txn, key, kept):
+        if shard.local is not None and not self._queued_releases and shard.local.try_unlock(self._txn, key, kept):
             return
-        if not self._returned:
-            self._returned = {}
-            self.returning = self._coordinator.tasks.spawn(self._return_after(self.returning))
-        self._returned.setdefault(shard, []).append((key, kept))
+        if not self._queued_releases:
+            self._queued_releases = {}
+            self.returning = self._coordinator.tasks.spawn(self._send_releases_after(self.returning))
+        self._queued_releases.setdefault(shard, []).append((key, kept))
 
-    async def wait_until_freed(self) -> None:
+    async def wait_for_releases(self) -> None:
         """Wait until the leaders have freed the released locks, so that none outlasts the client's response."""
         returning, self.returning = self.returning, None
         if returning is not None and not returning.done():
-            await ended(returning, FREED_SECONDS)
+            await ended(returning, RELEASE_WAIT_SECONDS)
 
-    async def _return_after(self, earlier: asyncio.Task[None] | None) -> None:
+    async def _send_releases_after(self, earlier: asyncio.Task[None] | None) -> None:
         """Send the queued releases after the `earlier` task has ended.
 
         The order matters, because a leader rejects an `Unlock` that arrives after a later call of the transaction.
         """
         if earlier is not None and not earlier.done():
-            await ended(earlier, FREED_SECONDS)
+            await ended(earlier, RELEASE_WAIT_SECONDS)
         await self.returned()
 
     async def returned(self) -> None:
         """Send the queued releases. If a message fails, its locks are held until the transaction ends."""
-        while self._returned:
-            await self._return_to(next(iter(self._returned)))
+        while self._queued_releases:
+            await self._send_releases_to(next(iter(self._queued_releases)))
 
-    async def _return_to(self, shard: Shard) -> None:
-        while self._returned and shard in self._returned:
-            rows = self._returned.pop(shard)
+    async def _send_releases_to(self, shard: Shard) -> None:
+        while self._queued_releases and shard in self._queued_releases:
+            rows = self._queued_releases.pop(shard)
             if len(rows) > LOCKS_A_TURN:
-                self._returned[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
-            txn, step, withdrawn = self._txn, self.next_step(), self._withdrawn
+                self._queued_releases[shard], rows = rows[LOCKS_A_TURN:], rows[:LOCKS_A_TURN]
+            txn, step, withdrawn = self._txn, self.next_step(), self._withdrawn_step
             with suppress(DatabaseError):  # if the leader has changed, the new one never learned of these locks
                 await shard.ask(Withdraw(txn, step, rows, withdrawn) if withdrawn else Unlock(txn, step, rows))
 
     def close(self) -> None:
         """Discard the queues and caches when the transaction ends. `Finish` releases all its locks."""
-        self._returned = self._ahead = self._versions = None
+        self._queued_releases = self._ahead = self._versions = None
 
 
-def try_fetch(router: Router[Shard], keys: Sequence[bytes]) -> None:
+def prefetch_local(router: Router[Shard], keys: Sequence[bytes]) -> None:
     """Prefetch the newest versions of many keys, in the shards that this process leads."""
-    wanted: dict[Shard, list[bytes]] = {}
+    by_shard: dict[Shard, list[bytes]] = {}
     for key in keys:
-        wanted.setdefault(router.shard_of(key), []).append(key)
-    for shard, some in wanted.items():
+        by_shard.setdefault(router.shard_of(key), []).append(key)
+    for shard, shard_keys in by_shard.items():
         if shard.local is not None:
-            shard.local.prefetch(some)
+            shard.local.prefetch(shard_keys)
 
 
 def current_shards(router: Router[Shard], lock_epochs: dict[Shard, Timestamp]) -> dict[Shard, Timestamp]:

@@ -48,9 +48,9 @@ class Savepoints:
 
     def note_first_writes(self, positions: KeyTable[int]) -> None:
         """Add to `locked_earlier`, given the undo log position of each locked key's first write. May yield."""
-        for place, (key, before) in enumerate(each(self.lock_log)):
+        for index, (key, before) in enumerate(each(self.lock_log)):
             position = positions.pop(key)
-            depth = bisect_right(self.locks, place) if before is None else 0
+            depth = bisect_right(self.locks, index) if before is None else 0
             if position is not None and depth < bisect_right(self.writes, position):
                 self.locked_earlier[key] = None
         self.locked_earlier.set_all(each(positions), None)  # they were locked before the first savepoint

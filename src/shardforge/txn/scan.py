@@ -59,18 +59,18 @@ async def heads(scan: Scan) -> list[Head]:
     If the rows exceed `HEADS_BYTES`, the later spans are left unread. The first span is always read at least in part.
     """
     found = [Head() for _ in scan.spans]
-    size, cut = 0, len(found)
+    size, first_unread = 0, len(found)
     try:
         while (chunk := await scan.next(CHUNK_MAX)) is not None:
             for number, pair in zip(scan.numbers, chunk, strict=True):
                 found[number].pairs.append(pair)
                 size += len(pair[1])
             if size > HEADS_BYTES:
-                cut = scan.numbers[-1]
+                first_unread = scan.numbers[-1]
                 break
     finally:
         scan.close()
     for number, head in enumerate(found):
-        if number >= cut or len(head.pairs) == scan.most:
+        if number >= first_unread or len(head.pairs) == scan.most:
             head.rest = scan.behind(number, head.pairs[-1][0]) if head.pairs else scan.spans[number]
     return found

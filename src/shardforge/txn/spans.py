@@ -63,19 +63,19 @@ class SpanScan(Scan):
         self._coordinator = coordinator
         self._remote_filter = remote_filter
         self._timestamp = Timestamp(0)
-        self._begun: VersionScan | None = None
+        self._versions: VersionScan | None = None
         self._number = -1
         """The index of the current span.
 
-        `_first` and `_last` bound its unread part, and `_left` is its remaining row limit.
+        `_first` and `_last` bound its unread part, and `_rows_left` is its remaining row limit.
         """
         self._first = b""
         self._last = b""
-        self._left = 0
+        self._rows_left = 0
         self._own: SpanWrites | None = None
-        self._latest: tuple[bytes, bytes] | None = None
+        self._last_row: tuple[bytes, bytes] | None = None
         """The last row returned from the span, which identifies the position of any corrupt range that follows it."""
-        self._noted: list[bytes] | None = None
+        self._read_span: list[bytes] | None = None
         """The current span's entry in the read set."""
         self._shard: Shard | None = None
         """The shard of the current part, once that has started.
@@ -87,22 +87,22 @@ class SpanScan(Scan):
         self._overlay: list[KeyValue] = []
         """The own writes that overlay the rest of the part, ordered so that the next key is last."""
         self._walk: Walk | None = None
-        self._walked: VersionReader | None = None
+        self._walk_reader: VersionReader | None = None
         self._quiet = False
         """Whether the shard had no pending commit when the iterator was opened.
 
         If so, the iterator serves all spans.
         """
-        self._page = 0
-        self._later: LaterSpans | None = None
+        self._page_size = 0
+        self._later_spans: LaterSpans | None = None
 
     async def next(self, goal: int) -> Chunk | None:
-        versions = self._begun
+        versions = self._versions
         if versions is None:
             self._timestamp = self._view.snapshot or await self._view.read_timestamp()
             self._coordinator.snapshots.pin(self._timestamp)
-            onward = None if self._remote_filter is None else self._remote_filter.onward
-            versions = self._begun = VersionScan(self._timestamp, self.reverse, onward)
+            skip_to = None if self._remote_filter is None else self._remote_filter.onward
+            versions = self._versions = VersionScan(self._timestamp, self.reverse, skip_to)
         found: Chunk = []
         self.numbers = []
         waited: Shard | None = None
@@ -118,7 +118,7 @@ class SpanScan(Scan):
                 versions.looked += SEEK_STEPS
                 continue
             shard = self._shard or self._begin_part()
-            if self._later is not None and self._take_fetched(self._later, found):
+            if self._later_spans is not None and self._take_prefetched(self._later_spans, found):
                 continue
             reader = None if shard is None else self._reader(shard)
             if reader is not None and self._read_here(reader, versions, found, goal):
@@ -130,7 +130,7 @@ class SpanScan(Scan):
             if shard is not None and shard is not waited:
                 waited, prepared = shard, self._coordinator.copies.prepare(shard, self._timestamp)
                 if prepared is not None:
-                    self._ask_ahead(shard, goal)
+                    self._prefetch(shard, goal)
                     await prepared.wait()
                     continue
             try:
@@ -142,24 +142,24 @@ class SpanScan(Scan):
 
     def close(self) -> None:
         self._drop_walk()
-        self._drop_own()
-        if self._begun is not None:
-            self._begun = None
+        self._close_own_writes()
+        if self._versions is not None:
+            self._versions = None
             self._coordinator.snapshots.unpin(self._timestamp)
 
     def _next_span(self, goal: int) -> None:
         self._number += 1
         start, end = self.spans[self._number]
-        self._first, self._last, self._left, self._shard = start, end, self.most, None
-        self._latest = None
+        self._first, self._last, self._rows_left, self._shard = start, end, self.most, None
+        self._last_row = None
         view = self._view
         if view.reads is not None:
-            self._noted = view.reads.open_span(start, end, reverse=self.reverse)
-        self._drop_own()
+            self._read_span = view.reads.open_span(start, end, reverse=self.reverse)
+        self._close_own_writes()
         if view.writes.values:  # this may yield, so it must precede any shard lookup
             self._own = SpanWrites(view.writes, start, end, min(goal, self.most), reverse=self.reverse)
 
-    def _drop_own(self) -> None:
+    def _close_own_writes(self) -> None:
         if self._own is not None:
             self._own.close()
             self._own = None
@@ -170,29 +170,29 @@ class SpanScan(Scan):
         """Start the next part and return its shard. Return None if the transaction's intents must be fetched first."""
         if self._view.streamed is not None:
             return None
-        start, end = self._with_few_own()
+        start, end = self._next_part_bounds()
         shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
         self._enter(shard, low, high, None)
         return shard
 
     async def _begin_streamed(self) -> None:
-        transaction, (start, end) = cast("Transaction", self._view), self._with_few_own()
+        transaction, (start, end) = cast("Transaction", self._view), self._next_part_bounds()
         assert transaction.streamed is not None, "else the part has begun"
         shard, low, high = self._coordinator.router.part(start, end, reverse=self.reverse)
         intents = await transaction.streamed.values_in(transaction, shard, low, high, reverse=self.reverse)
         transaction.writes.seen_intents(intents.values)
         self._enter(shard, intents.start, intents.end, intents.values)
 
-    def _with_few_own(self) -> Bounds:
+    def _next_part_bounds(self) -> Bounds:
         """Return the next part of the span, limited to as many own writes as one time slice can process."""
-        own, start, end = self._own, self._first, self._last
-        return (start, end) if own is None else own.next_part(start, end, INTENTS_MAX)
+        own_writes, start, end = self._own, self._first, self._last
+        return (start, end) if own_writes is None else own_writes.next_part(start, end, INTENTS_MAX)
 
     def _enter(self, shard: Shard, low: bytes, high: bytes, overlay: dict[bytes, bytes | None] | None) -> None:
-        own = () if self._own is None else self._own.within(low, high)
-        if own:
+        own_writes = () if self._own is None else self._own.within(low, high)
+        if own_writes:
             overlay = overlay or {}
-            overlay.update(own)
+            overlay.update(own_writes)
         if overlay or self._overlay:
             self._overlay = sorted(overlay.items(), reverse=not self.reverse) if overlay else []
         if self._walk is not None and self._walk.bound is not None:
@@ -203,28 +203,28 @@ class SpanScan(Scan):
         if self._walk is not None:
             self._walk.close()
             self._walk = None
-            self._walked = None
+            self._walk_reader = None
 
     def _take(self, found: Chunk, rows: Chunk, reached: bytes) -> None:
         """Merge the shard's rows up to the bound `reached` with the overlay, append them to `found`, and advance."""
         if self._overlay:
             rows = overlaid(rows, self._overlay, reached, self.reverse)
-        ends = len(rows) >= self._left
-        if ends:
-            del rows[self._left :]
+        hits_limit = len(rows) >= self._rows_left
+        if hits_limit:
+            del rows[self._rows_left :]
             reached = rows[-1][0] if self.reverse else rows[-1][0] + b"\x00"
-        self._left -= len(rows)
+        self._rows_left -= len(rows)
         if rows:
-            self._latest = rows[-1]
+            self._last_row = rows[-1]
         found += rows
         self.numbers += [self._number] * len(rows)
-        if self._noted is not None:
-            self._noted[0 if self.reverse else 1] = reached
+        if self._read_span is not None:
+            self._read_span[0 if self.reverse else 1] = reached
         if self.reverse:
             self._last = self._high = reached
         else:
             self._first = self._low = reached
-        if ends:
+        if hits_limit:
             self._first = self._last
         if self._low >= self._high:
             self._shard = None
@@ -234,17 +234,17 @@ class SpanScan(Scan):
     def _reader(self, shard: Shard) -> VersionReader | None:
         """Return the local replica if no pending commit affects the part. Drop the iterator if it may be outdated."""
         reader, walk = shard.reader(self._timestamp), self._walk
-        if reader is None or (walk is not None and reader is self._walked and self._quiet):
+        if reader is None or (walk is not None and reader is self._walk_reader and self._quiet):
             return reader
         if not reader.knows_span(self._low, self._high, self._timestamp):
             return None
-        if walk is not None and not (reader is self._walked and walk.is_current()):
+        if walk is not None and not (reader is self._walk_reader and walk.is_current()):
             self._drop_walk()
         return reader
 
     def _read_here(self, reader: VersionReader, versions: VersionScan, found: Chunk, goal: int) -> bool:
         """Continue reading the part from a local replica. Return False if its files are corrupt."""
-        count = min(goal - len(found), self._left)
+        count = min(goal - len(found), self._rows_left)
         low, high = self._low, self._high
         if len(self._overlay) > count:  # otherwise the whole overlay might be returned at once
             if self.reverse:
@@ -260,7 +260,7 @@ class SpanScan(Scan):
             if walk is None:
                 end = mvcc.history_span(self._low, self._high)[1]
                 walk = self._walk = reader.readable.walk(end, thorough=versions.stuck)
-                self._walked, self._quiet = reader, reader.is_quiet
+                self._walk_reader, self._quiet = reader, reader.is_quiet
             versions.aim(low, high)
             rows = versions.read(walk, reader.gaps, count)
         except DamageError:
@@ -284,18 +284,18 @@ class SpanScan(Scan):
         if passes_gap is not None and not self.reverse:
             past = await shard.ask(ScanPastDamage(self._low, self._high, self._timestamp))
             if past.gap is not None:
-                passes_gap(past.gap._replace(before=past.gap.before or self._latest))
+                passes_gap(past.gap._replace(before=past.gap.before or self._last_row))
             self._take(found, past.rows, past.reached)
             return
-        if self._later is not None and await self._later.arrive(shard):
+        if self._later_spans is not None and await self._later_spans.arrive(shard):
             return
-        numbers = self._ask_ahead(shard, goal)
-        asked = [(self._low, self._high), *[self.spans[number] for number in numbers]]
-        call = self._call_for(asked, goal, remote=shard.local is None)
+        numbers = self._prefetch(shard, goal)
+        spans = [(self._low, self._high), *[self.spans[number] for number in numbers]]
+        call = self._call_for(spans, goal, remote=shard.local is None)
         page: Scanned = await shard.ask(call)
-        self._page = 4 * call.rows_max
-        if self._later is not None:
-            self._later.fetched.update(zip(numbers, page.parts[1:], strict=False))
+        self._page_size = 4 * call.rows_max
+        if self._later_spans is not None:
+            self._later_spans.fetched.update(zip(numbers, page.parts[1:], strict=False))
         self._count_filtered(page.filtered)
         self._take(found, *page.parts[0])
 
@@ -305,12 +305,12 @@ class SpanScan(Scan):
 
     def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
         # Each round trip is expensive compared with a row, so `_ask` grows the page size faster than `goal` grows.
-        size = min(max(goal, self._page), CHUNK_MAX)
-        given = self._remote_filter
-        data = given.data if given is not None and (remote or given.onward is not None) else b""
+        size = min(max(goal, self._page_size), CHUNK_MAX)
+        remote_filter = self._remote_filter
+        data = remote_filter.data if remote_filter is not None and (remote or remote_filter.onward is not None) else b""
         return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data, self._view.passes_gap is not None)
 
-    def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:
+    def _prefetch(self, shard: Shard, goal: int) -> list[int]:
         """Prefetch from the other shards before waiting for `shard`.
 
         Return the indexes of the later spans in `shard`.
@@ -318,13 +318,13 @@ class SpanScan(Scan):
         if shard.local is not None or self._view.streamed is not None or self._number + 1 >= len(self.spans):
             return []
         coordinator = self._coordinator
-        later = self._later or LaterSpans(self.spans, coordinator.router, coordinator.copies, self._timestamp)
-        self._later, numbers = later, later.of(shard, self._number)
-        if goal > 1 or self._page:  # a scan that wants a single row will probably find it in the first shard
+        later = self._later_spans or LaterSpans(self.spans, coordinator.router, coordinator.copies, self._timestamp)
+        self._later_spans, numbers = later, later.of(shard, self._number)
+        if goal > 1 or self._page_size:  # a scan that wants a single row will probably find it in the first shard
             later.ask_others(shard, self._number, self._call_for((), goal, remote=True))
         return numbers
 
-    def _take_fetched(self, later: LaterSpans, found: Chunk) -> bool:
+    def _take_prefetched(self, later: LaterSpans, found: Chunk) -> bool:
         """Consume the rows of the current span if they were prefetched with an earlier span."""
         part = later.fetched.pop(self._number, None)
         if part is None or self._shard is None or (self._low, self._high) != self.spans[self._number]:

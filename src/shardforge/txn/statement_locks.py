@@ -45,7 +45,7 @@ def is_kept(transaction: Transaction, key: bytes) -> bool:
     return referenced is not None and key in referenced and not transaction.has_changed(key)
 
 
-def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[bytes, Wish]:
+def remote_lock_requests(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[bytes, Wish]:
     """Return those of a statement's keys that would need a remote call when the statement reaches them."""
     wanted: dict[bytes, Wish] = {}
     for key, wish in each(rows.items()):
@@ -56,8 +56,8 @@ def worth_asking(transaction: Transaction, rows: Mapping[bytes, Wish]) -> dict[b
 
 
 async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial: Serial | None = None) -> int | None:
-    """Request the locks that `worth_asking` selects. For `serial` and the result, see `RowLocks.take_ahead`."""
-    wanted = worth_asking(transaction, rows)
+    """Request the locks that `remote_lock_requests` selects. For `serial` and the result, see `RowLocks.take_ahead`."""
+    wanted = remote_lock_requests(transaction, rows)
     if not wanted and serial is None:
         return None
     if transaction.isolation is not Isolation.READ_COMMITTED:

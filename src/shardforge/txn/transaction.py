@@ -38,8 +38,8 @@ from shardforge.txn.bulk.streamed import load
 from shardforge.txn.bulk.streaming import stream, undo_streamed
 from shardforge.txn.conditional_locks import lock_vacant
 from shardforge.txn.escalation import escalate
-from shardforge.txn.lock_batches import lock_portion
-from shardforge.txn.locking import may_write, note_lock, set_back, try_lock_row
+from shardforge.txn.lock_batches import lock_next_batch
+from shardforge.txn.locking import may_write, record_lock, set_back, try_lock_row
 from shardforge.txn.many_rows import lock_run
 from shardforge.txn.numbers.counter import PRESENT, committed_key
 from shardforge.txn.point_reads import get_many, stored_values, try_version
@@ -331,26 +331,26 @@ class Transaction(Reader):
         if self._is_escalation_due():
             await self._escalate()
         result: list[Locked] = [] if len(keys) <= LOCKS_A_TURN else Pile()
-        asked_by_statement = self.row_locks.has_ahead  # if so, the statement releases the locks taken ahead
+        statement_owns_ahead = self.row_locks.has_ahead  # if so, the statement releases the locks taken ahead
         try:
             for start in range(0, len(keys), KEYS_A_CALL):
                 if start and not start % LOCKS_A_TURN:
                     await yield_now()
-                if not await lock_portion(self, keys, strength, policy, are_entries, result):
+                if not await lock_next_batch(self, keys, strength, policy, are_entries, result):
                     break
         finally:
-            if not asked_by_statement:
+            if not statement_owns_ahead:
                 self.row_locks.drop_ahead()
         await self.settle_locks()
         return result
 
-    async def lock_unchanged(self, keys: Sequence[bytes], strength: LockStrength, before: int) -> bool:
+    async def lock_unchanged(self, keys: Sequence[bytes], strength: LockStrength, locked_count: int) -> bool:
         """Lock many rows that the statement has just read, in one step. Return False if they need `lock`.
 
-        `before` counts the rows that the statement has locked so far. Raises 57P03 and 40001.
+        `locked_count` counts the rows that the statement has locked so far. Raises 57P03 and 40001.
         """
         await self.escalate_if_due()
-        is_locked = await lock_run(self, keys, strength, before)
+        is_locked = await lock_run(self, keys, strength, locked_count)
         await self.settle_locks()
         return is_locked
 
@@ -361,7 +361,7 @@ class Transaction(Reader):
         client has its response. A locked row may be newer than the catalog, so the catalog also catches up (rule R9).
         """
         if self.row_locks.returning is not None:
-            await self.row_locks.wait_until_freed()
+            await self.row_locks.wait_for_releases()
         if self.definitions is not None and self.definitions.has_pending_ddl():
             await self.definitions.catch_up()
 
@@ -392,7 +392,7 @@ class Transaction(Reader):
         Unlike `lock`, it accepts a version that is newer than the snapshot at every isolation level.
         """
         _, newest = await self.row_locks.take(self, key, LockStrength.UPDATE, LockWaitPolicy.ALWAYS)
-        note_lock(self, key, LockStrength.UPDATE, newest)
+        record_lock(self, key, LockStrength.UPDATE, newest)
         return newest
 
     # ---- writes ----------------------------------------------------------------------------------
@@ -422,7 +422,7 @@ class Transaction(Reader):
     def _check_value(self, key: bytes, value: bytes) -> None:
         """Reject a row that is too large, and any table row while a disk is full."""
         if self.coordinator.oracle.full and key < META_START:
-            self.coordinator.check_room()
+            self.coordinator.check_disk_space()
         if len(value) > ROW_BYTES_MAX:
             raise QueryError(f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}", "54000")
 
@@ -447,7 +447,7 @@ class Transaction(Reader):
         """Reject a write to a corrupt shard or in a read-only transaction, and assert that the row is locked."""
         assert self.is_open, "the transaction has ended"
         if self.coordinator.frozen:
-            self.coordinator.check_thawed(key)
+            self.coordinator.check_not_frozen(key)
         if self.read_only and not self.writes_temporary:
             raise TransactionError("cannot write in a read-only transaction", "25006")
         assert blind or may_write(self, key, LockStrength.NO_KEY_UPDATE), "a row is locked before it is written"
@@ -516,9 +516,9 @@ class Transaction(Reader):
         await self.undo_writes(savepoint)
         while len(savepoints.lock_log) > savepoints.locks[savepoint]:
             yield_point()
-            key, before = savepoints.lock_log.pop()
+            key, prior_lock = savepoints.lock_log.pop()
             if key in self.locks:  # a statement may already have released the lock
-                set_back(self, key, before)
+                set_back(self, key, prior_lock)
 
     async def undo_writes(self, savepoint: int) -> None:
         """Undo the writes since the savepoint, but keep the row locks. May yield. Raises as `undo_streamed` does."""

@@ -35,11 +35,11 @@ STREAMED_BYTES: Final = 300
 """Measured memory per streamed write, excluding the key: table slot, lock and commit state."""
 STREAM_SIZE: Final = 32 << 20
 """Writes are streamed as intents beyond this many bytes. It is the default of `sql.transaction_stream_size`."""
-STREAM_PART: Final = 4
+STREAM_DIVISOR: Final = 4
 """Writes are also streamed when they take a quarter of the remaining memory."""
 STREAM_SIZE_MAX: Final = limits.declare(__name__, "STREAM_SIZE_MAX", 1 << 50, small=2 * WRITE_BYTES)
 """Upper bound on `sql.transaction_stream_size`. Tests shrink it, as the setting cannot go below one megabyte."""
-LOCKS_PART: Final = 8
+LOCKS_DIVISOR: Final = 8
 """One transaction's keys may take an eighth of the remaining memory."""
 LOCKS_MIN: Final = 10_000
 FREE_BYTES: Final = 1 << 16
@@ -77,12 +77,12 @@ class WriteMemory:
 
     def is_large(self, size: int) -> bool:
         """Whether a transaction should stream `size` bytes of writes. The threshold drops when memory is short."""
-        return size > self.stream_size or (size > GRANT_BYTES and size > self.room // STREAM_PART)
+        return size > self.stream_size or (size > GRANT_BYTES and size > self.room // STREAM_DIVISOR)
 
     @property
     def locks_max(self) -> int:
         """The number of keys that a transaction may currently track. Concurrent large transactions each get fewer."""
-        return self._locks_max or max(LOCKS_MIN, self.room // LOCKS_PART // STREAMED_BYTES)
+        return self._locks_max or max(LOCKS_MIN, self.room // LOCKS_DIVISOR // STREAMED_BYTES)
 
     def are_many(self, keys: int) -> bool:
         """Whether a transaction that tracks this number of keys must escalate its locks."""
@@ -162,7 +162,7 @@ class WriteBuffer:
         else:
             size -= 0 if before is None else len(before)
         size += self._size
-        if size > self._granted and self._grant(size) and value is not None and len(value) > self._largest:
+        if size > self._granted and self._reserve(size) and value is not None and len(value) > self._largest:
             self._largest = len(value)
         self._size = size
         if self.undo is not None:
@@ -170,7 +170,7 @@ class WriteBuffer:
         if self._unordered is not None and not known:
             self._unordered.append(key)
         if self._around or self._views or self.hidden is not None:
-            self._remember(key)
+            self._record_hidden(key)
         if known and before is None:
             del values[key]  # move a reinserted row to the end, which is where scans of own rows return it
             self.rewrites = True
@@ -185,7 +185,7 @@ class WriteBuffer:
             size += WRITE_BYTES + len(key) + length
             if length > largest:
                 largest = length
-        if self._grant(self._size + size) and largest > self._largest:
+        if self._reserve(self._size + size) and largest > self._largest:
             self._largest = largest
         values = self.values
         hides = bool(self._around or self._views) or self.hidden is not None
@@ -205,7 +205,7 @@ class WriteBuffer:
     def keep(self, keys: Collection[bytes]) -> None:
         """Account for keys whose values are stored in a file until the commit. Raises QueryError 53200."""
         size = len(keys) * STREAMED_BYTES + sum(map(len, keys))
-        self._grant(self._size + size)
+        self._reserve(self._size + size)
         self._size += size
         self._kept += size
         self.changes += 1
@@ -215,9 +215,9 @@ class WriteBuffer:
         kept = min(self._kept, (count + sum(len(one.recent) for one in self.all_hidden())) * STREAMED_BYTES)
         self._size -= self._kept - kept
         self._kept = kept
-        self._give_spare()
+        self._release_spare()
 
-    def _grant(self, size: int) -> bool:
+    def _reserve(self, size: int) -> bool:
         """Ensure that `size` bytes are reserved in total.
 
         Return whether more were reserved. Raises QueryError 53200.
@@ -237,20 +237,20 @@ class WriteBuffer:
         """
         return self._memory.is_large(self._size - self._kept - self._largest)
 
-    def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new: Sequence[bytes]) -> None:
-        """Drop writes that have become intents. `new` lists the keys that had no intent before."""
+    def became_intents(self, writes: Sequence[tuple[bytes, bytes | None]], new_keys: Sequence[bytes]) -> None:
+        """Drop writes that have become intents. `new_keys` lists the keys that had no intent before."""
         while self._scans:
             self._scans[-1].copy_rest()
         self._forget_order()
         if len(writes) == len(self.values):
             self.values.clear()
-        for some in parts(writes if self.values else ()):
-            for key, _ in some:
+        for batch in parts(writes if self.values else ()):
+            for key, _ in batch:
                 del self.values[key]
         self._largest = 0
-        self._kept += len(new) * STREAMED_BYTES + sum(map(len, each(new)))
+        self._kept += len(new_keys) * STREAMED_BYTES + sum(map(len, each(new_keys)))
         self._size = self._kept + sum(WRITE_BYTES + len(key) + len(value or b"") for key, value in self.values.items())
-        self._give_spare()
+        self._release_spare()
 
     def _forget_order(self) -> None:
         if self._ordered is not None and len(self._ordered) > KEYS_MAX:
@@ -259,7 +259,7 @@ class WriteBuffer:
             free_later(self._unordered)
         self._ordered = self._unordered = None
 
-    def _in_order(self) -> SortedList:
+    def _sorted_keys(self) -> SortedList:
         """Return all keys in sorted order. May yield."""
         ordered, unordered = self._ordered, self._unordered
         if ordered is None or unordered is None:
@@ -272,7 +272,7 @@ class WriteBuffer:
                 yield_point()
         return ordered
 
-    def _give_spare(self) -> None:
+    def _release_spare(self) -> None:
         spare = self._granted - max(FREE_BYTES, self._size)
         if spare > 0:
             self._memory.give(spare)
@@ -292,20 +292,20 @@ class WriteBuffer:
             yield_point()
             key, existed, value = undo.recent.pop()
             self._size -= WRITE_BYTES + len(key) + len(self.values[key] or b"")  # matches the accounting in `set`
-            self._set_back(key, existed, value)
+            self._revert(key, existed, value)
         self._largest = min(self._largest, self._size)
-        self._give_spare()
+        self._release_spare()
 
     def restore(self, entry: Undo) -> None:
         """Apply a spilled undo entry. An earlier value returns to the buffer. Raises QueryError 53200."""
         key, existed, value = entry
         if existed:
             size = self._size + WRITE_BYTES + len(key) + len(value or b"")
-            self._grant(size)
+            self._reserve(size)
             self._size = size
-        self._set_back(key, existed, value)
+        self._revert(key, existed, value)
 
-    def _set_back(self, key: bytes, existed: bool, value: bytes | None) -> None:
+    def _revert(self, key: bytes, existed: bool, value: bytes | None) -> None:
         self.changes += 1
         ordered, unordered = self._ordered, self._unordered
         if ordered is not None and unordered is not None and existed != (key in self.values):
@@ -327,7 +327,7 @@ class WriteBuffer:
         """
         if not self.values:
             return
-        for key in self._in_order().irange(start, end, (True, False)):
+        for key in self._sorted_keys().irange(start, end, (True, False)):
             seen, value = self.seen(key)
             if seen:
                 yield key, value
@@ -389,7 +389,7 @@ class WriteBuffer:
         """Return to the enclosing statement, which sees the same writes as before."""
         self.hidden = self._around.pop()
 
-    def _remember(self, key: bytes) -> None:
+    def _record_hidden(self, key: bytes) -> None:
         before: Before = (True, self.values[key]) if key in self.values else (None, None)
         for hidden in chain(self._around, self._views):
             hidden.note(key, before)
@@ -416,32 +416,32 @@ class SpanWrites:
         self._end = end
         self._reverse = reverse
         self._hidden = buffer.hidden
-        self._later: HiddenWrites | None = None
+        self._later_writes: HiddenWrites | None = None
         """The writes made since the scan started. None once the rest of the span has been copied."""
         self._page = max(goal, FIRST_PAGE)
         self._copied: Sequence[tuple[bytes, bytes | None]] = ()
         if self._copy_page():
-            self._later = HiddenWrites()
-            buffer._views.append(self._later)
+            self._later_writes = HiddenWrites()
+            buffer._views.append(self._later_writes)
             buffer._scans.append(self)
 
-    def next_part(self, start: bytes, end: bytes, most: int) -> Bounds:
-        """Return the leading part of the unread range [start, end) that contains at most `most` writes. May yield."""
+    def next_part(self, start: bytes, end: bytes, limit: int) -> Bounds:
+        """Return the leading part of the unread range [start, end) that contains at most `limit` writes. May yield."""
         if not self._copied:
             return start, end
         self._start, self._end = start, end
-        if self._later:  # the buffer has changed; copying the rest now ends the cost of tracking its writes
+        if self._later_writes:  # the buffer has changed; copying the rest now ends the cost of tracking its writes
             self.copy_rest()
-        elif self._later is not None and self._place(end) - self._place(start) <= 1:
+        elif self._later_writes is not None and self._place(end) - self._place(start) <= 1:
             self._page *= 4
             if not self._copy_page():
                 self.close()
-        first, behind = self._place(start), self._place(end)
-        if self._later is not None:
-            most = min(most, behind - first - 1)  # the last write of a page only marks the page's end
-        if behind - first <= most:
+        first, stop = self._place(start), self._place(end)
+        if self._later_writes is not None:
+            limit = min(limit, stop - first - 1)  # the last write of a page only marks the page's end
+        if stop - first <= limit:
             return start, end
-        return (self._copied[behind - most][0], end) if self._reverse else (start, self._copied[first + most][0])
+        return (self._copied[stop - limit][0], end) if self._reverse else (start, self._copied[first + limit][0])
 
     def within(self, low: bytes, high: bytes) -> Sequence[tuple[bytes, bytes | None]]:
         """Return the writes within the current part, in order."""
@@ -454,10 +454,10 @@ class SpanWrites:
 
     def close(self) -> None:
         """Stop tracking the buffer's changes."""
-        if self._later is not None:
-            self._buffer.close_view(self._later)
+        if self._later_writes is not None:
+            self._buffer.close_view(self._later_writes)
             self._buffer._scans.remove(self)
-            self._later = None
+            self._later_writes = None
 
     def _copy_page(self) -> bool:
         """Copy the next writes, and return whether more may follow."""
@@ -466,8 +466,8 @@ class SpanWrites:
         return len(page) > self._page
 
     def _unread(self, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
-        hidden, later, values = self._hidden, self._later, self._buffer.values
-        for key in self._buffer._in_order().irange(self._start, self._end, (True, False), reverse):
+        hidden, later, values = self._hidden, self._later_writes, self._buffer.values
+        for key in self._buffer._sorted_keys().irange(self._start, self._end, (True, False), reverse):
             before = None if hidden is None else hidden.get(key)
             if before is None and later is not None:
                 before = later.get(key)
@@ -481,8 +481,8 @@ class SpanWrites:
 
 
 def _sorted_list(keys: Collection[bytes]) -> SortedList:
-    left = iter(sorted_keys(keys))
-    made = SortedList(islice(left, KEYS_MAX))
-    for key in left:  # `update` would re-sort all keys without yielding
-        made.add(key)
-    return made
+    remaining = iter(sorted_keys(keys))
+    ordered = SortedList(islice(remaining, KEYS_MAX))
+    for key in remaining:  # `update` would re-sort all keys without yielding
+        ordered.add(key)
+    return ordered

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.partitions import PATIENCE_SECONDS, Network, partitionable, read_only
 from tests.e2e.servers import ServerProcess
@@ -65,7 +65,7 @@ def give_each_past_rows(cluster: ClusterProcesses) -> None:
 def check_minority(server: ServerProcess, table: str) -> None:
     """It answers, with the past, and says so everywhere."""
     with read_only(server) as past:
-        assert ask_status(f"{server.host}:{server.port}")["read_only"]
+        assert fetch_status(f"{server.host}:{server.port}")["read_only"]
         assert refused(past, f"INSERT INTO {table} VALUES (-1, -1)") == "25006"
         assert refused(past, "CREATE TABLE never (a int)") == "25006"
         assert refused(past, f"SELECT count(*) FROM {table}") == "57P03"
@@ -96,7 +96,7 @@ def test_a_minority_reads_only_and_comes_back_by_itself(cluster: ClusterProcesse
             )
             deadline = time.monotonic() + PATIENCE_SECONDS
             healed = cluster.nodes[cut]
-            while ask_status(f"{healed.host}:{healed.port}")["read_only"]:
+            while fetch_status(f"{healed.host}:{healed.port}")["read_only"]:
                 assert time.monotonic() < deadline, "the node does not come back"
             with healed.connect() as connection:
                 assert connection.info.parameter_status("in_hot_standby") == "off"

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 import shardforge
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.errors import DatabaseError
 from tests.e2e.machines import Client, copies, give, home, one_on_each, processes, runs
 from tests.e2e.servers import ServerProcess, free_port
@@ -58,7 +58,7 @@ def machine(tmp_path: Path) -> Iterator[ServerProcess]:
 def alive(machine: ServerProcess) -> list[int]:
     """The nodes that the cluster knows to run."""
     try:
-        status = ask_status(f"127.0.0.1:{machine.port}")
+        status = fetch_status(f"127.0.0.1:{machine.port}")
     except DatabaseError:
         return []
     assert all(node["machine"] == 1 for node in status["nodes"])
@@ -132,7 +132,7 @@ def cancelled(waiting: Client, holding: Client) -> None:
 
 def test_the_machine_has_one_copy_of_each_shard(machine: ServerProcess) -> None:
     until(lambda: copies(machine) == [0, 1, 2])
-    status = ask_status(machine.advertised)
+    status = fetch_status(machine.advertised)
     assert {shard["id"]: shard["voters"] + shard["learners"] for shard in status["shards"]} == {0: [1], 1: [1], 2: [2]}
     assert not status["under_replicated_shards"]
 

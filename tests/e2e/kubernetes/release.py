@@ -14,7 +14,7 @@ from typing import Any
 
 import psycopg
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.remote import Remote
 from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError
@@ -114,7 +114,7 @@ class Release:
     def status(self) -> Object:
         """The cluster's status. It is empty while no node tells it."""
         try:
-            return ask_status(Remote(f"{self._service}:5432", node=self._security))
+            return fetch_status(Remote(f"{self._service}:5432", node=self._security))
         except DatabaseError:
             return {}
 

@@ -19,7 +19,7 @@ import pytest
 
 import shardforge
 from shardforge import testing
-from shardforge.cli.standby import shown_moment
+from shardforge.cli.standby import format_time_us
 from shardforge.errors import DatabaseError
 from tests.e2e.commands import END_SECONDS_MAX, command, command_at
 from tests.e2e.forks import Fork
@@ -179,7 +179,7 @@ def test_a_delayed_standby_says_what_its_promotion_waits_for_and_is_promoted_now
     assert "replaces this cluster's roles, passwords" in said.stderr
     rows(first, "DROP TABLE sale")
     regions.run(blocks(PAGE, "sh", "A planned switch")[0].splitlines()[0])
-    until(lambda: shown_moment(status(second)["standby"]["newest_backup_us"]) == regions.moment)
+    until(lambda: format_time_us(status(second)["standby"]["newest_backup_us"]) == regions.moment)
     assert status(second)["standby"]["delay_seconds"] == 3600
     assert "either --to or --now" in command_at(second, "standby", "promote", "--now", "--to", regions.moment).stderr
 
@@ -218,7 +218,7 @@ def test_only_a_superuser_changes_the_role(fresh: ServerProcess, tmp_path: Path)
 def test_a_standby_is_not_promoted_until_the_loss_of_slots_is_accepted(regions: Regions) -> None:
     rows(regions.first, "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
     regions.run(blocks(PAGE, "sh", "A planned switch")[0].splitlines()[0])
-    until(lambda: shown_moment(status(regions.second)["standby"]["moment_us"]) == regions.moment)
+    until(lambda: format_time_us(status(regions.second)["standby"]["moment_us"]) == regions.moment)
     refused = command_at(regions.second, "standby", "promote")
     assert (refused.returncode, status(regions.second)["role"]) == (2, "standby")
     done = command_at(regions.second, "standby", "promote", *refused.stderr.split()[-2:])

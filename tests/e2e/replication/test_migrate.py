@@ -13,7 +13,7 @@ from functools import partial
 import psycopg
 import pytest
 
-from shardforge.migration.obstacles import of_identities
+from shardforge.migration.obstacles import check_replica_identities
 from shardforge.migration.rows import differing
 from shardforge.migration.servers import Server
 from shardforge.migration.tables import tables_of
@@ -144,6 +144,6 @@ def test_the_remedies_for_unlogged_tables_are_those_that_the_source_accepts(post
         source.rows("CREATE UNLOGGED TABLE public.modes (id int PRIMARY KEY, parent int REFERENCES public.modes)")
         source.rows("CREATE UNLOGGED TABLE public.locks (id int PRIMARY KEY REFERENCES public.modes)")
         for table in ("modes", "locks"):
-            [remedy] = [one.remedy for one in of_identities(tables_of(source).values()) if one.remedy]
+            [remedy] = [one.remedy for one in check_replica_identities(tables_of(source).values()) if one.remedy]
             assert remedy == f"ALTER TABLE public.{table} SET LOGGED"
             source.rows(remedy)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.output import EXIT_SUPERSEDED
 from shardforge.errors import DatabaseError
 from tests.e2e.clusters import ClusterProcesses
@@ -64,7 +64,7 @@ def refusal_of(node: ServerProcess) -> str:
 def serves_at_its_address(node: ServerProcess) -> bool:
     """Whether the cluster has this process's address for a member that answers."""
     with contextlib.suppress(DatabaseError):
-        status = ask_status(f"{node.host}:{node.port}")
+        status = fetch_status(f"{node.host}:{node.port}")
         return not status["read_only"] and any(n["address"] == node.advertised and n["alive"] for n in status["nodes"])
     return False
 

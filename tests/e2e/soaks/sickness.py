@@ -6,7 +6,7 @@ import subprocess
 import time
 from collections import Counter
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.cli.processes import Status, data_shards
 from tests.e2e.client import Connection, longest_pause
 from tests.e2e.soaks.faults import Strike
@@ -64,7 +64,7 @@ class Rates(Workload):
 
     def amid(self, strike: Strike) -> None:
         self._sick_rate = self._measure()
-        self.run.say(ask_status(self._well[0].address)["summary"])
+        self.run.say(fetch_status(self._well[0].address)["summary"])
 
     def after(self, strike: Strike) -> None:
         with self.run.faults.lasting(Strike([("kill", victim) for _, victim in strike.hits], set()), (0, 0)):

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from shardforge.cli.cluster import ask_status
+from shardforge.cli.cluster import fetch_status
 from shardforge.ids import node_of_session
 from tests.e2e.machines import give, processes, runs
 from tests.e2e.servers import ServerProcess
@@ -115,7 +115,7 @@ def test_the_processes_of_a_machine_have_each_others_changes_in_one_columnar_cop
                 client = stack.enter_context(machine.connect())
                 return client if node_of_session(client.info.backend_pid) == node else None
 
-            until(lambda: sum(node["alive"] for node in ask_status(f"127.0.0.1:{machine.port}")["nodes"]) == 2)
+            until(lambda: sum(node["alive"] for node in fetch_status(f"127.0.0.1:{machine.port}")["nodes"]) == 2)
             give(machine, 2, 2)
             first, second = until(lambda: client_of(1)), until(lambda: client_of(2))
             first.execute("CREATE TABLE sale (id int PRIMARY KEY, n int) WITH (autovacuum_enabled = false)")

@@ -63,7 +63,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "a new shard whose name is not synced": (
         {"workload": "counter", "faults": ("power",), "by": "nobody served"},
-        mutated(DataDirectory.place_shard, "self.files.sync_folder(self.shards)", "pass"),
+        mutated(DataDirectory.publish_shard, "self.files.sync_folder(self.shards)", "pass"),
     ),
     "readers that ignore pending commits": (
         {"workload": "bank", "by": "in all accounts"},

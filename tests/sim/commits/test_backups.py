@@ -21,7 +21,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.changes import ChangeReader
 from shardforge.storage.engine import Pair
-from shardforge.storage.rows.versions import kept_between
+from shardforge.storage.rows.versions import retained_between
 from shardforge.txn.feeds import history
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
@@ -145,7 +145,7 @@ def test_workers_read_a_shard_of_which_the_node_has_no_replica(monkeypatch: pyte
 
 @pytest.mark.mutant
 def test_a_worker_that_leaves_out_tombstones_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    with mutated(kept_between, "if after else", "if False else"), pytest.raises(AssertionError):
+    with mutated(retained_between, "if after else", "if False else"), pytest.raises(AssertionError):
         play_elsewhere(monkeypatch)
 
 

@@ -12,7 +12,7 @@ from shardforge.shard.leader import changes
 from shardforge.shard.state import terms
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.bulk.ingest import moment
-from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
+from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_history_lost, take_bookmark
 from shardforge.txn.feeds.change_watcher import hints_between
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
@@ -35,7 +35,7 @@ async def changes_since(cluster: Cluster, bookmark: Bookmark) -> int | None:
     try:
         await check_bookmark(client, space, bookmark)
     except QueryError as error:
-        if is_refusal(error):
+        if is_history_lost(error):
             return None
         raise
     pages = hints_between(client, space.whole(), None, bookmark.timestamp, await cluster[1].store.oracle.next())

@@ -151,7 +151,7 @@ MUTANTS = {
         *(ShardClient.take_answers, " and remote.framed", ""),
     ),
     "no timer": (a_call_is_lost_without_a_sign, ShardClient.tick, "remote.take(None)", "pass"),
-    "only the timer": (a_call_is_lost_with_its_connection, ShardClient.repeat_calls, "remote.take(None)", "pass"),
+    "only the timer": (a_call_is_lost_with_its_connection, ShardClient.retry_calls, "remote.take(None)", "pass"),
     "any link will do": (the_leader_cannot_connect_to_the_caller, Peers._takes, "self._network.is_clear(node)", "1"),
     "repeated for nobody": (a_lost_call_is_given_up, RemoteCall._send, "self._number in client.unanswered", "True"),
     "frames of any size": (a_large_row_is_written_and_read, Peers._takes, "> ROOM_BYTES", "< 0"),

@@ -133,7 +133,7 @@ async def test_an_outage_leaves_a_gap_after_an_hour_and_three_intervals(cluster,
         await asyncio.sleep(minutes * MINUTE)
         place.away_until = 0
         await backed_up()
-    assert len(spans_of(await place.steady_archive().backups())) == spans
+    assert len(spans_of(await place.reliable_archive().backups())) == spans
 
 
 @given_by(play)

@@ -443,7 +443,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (the_lock_timeout_runs_out, LoneWait.begin, "if timeout_ms:", "if False:"),
     (the_statement_timeout_runs_out, lone_changes.find_receipt, "isinstance(call, FindReceipt)", "False"),
     (others_see_who_waits_for_whom, Instance.transaction_of, "txn in self.store.coordinator.lone", "False"),
-    (others_see_who_waits_for_whom, DeadlockSearch.places_of, "txn in self._lone", "False"),
+    (others_see_who_waits_for_whom, DeadlockSearch.waiting_processes, "txn in self._lone", "False"),
     (the_holder_wants_the_table, RoutedChange.send, "session.lock_owner.transaction = call.txn", "pass"),
 ]
 

@@ -109,7 +109,7 @@ def test_a_whole_restore_goes_on_at_another_node() -> None:
     [
         (processes._release, "instance.catalog.forget_reserved()", "oids"),
         (processes._end_replaced_sessions, "instance.interrupt_session(session, True)", "another role"),
-        (commit_keys.take_records, "transaction.put_all(as_records(rows), ())", "rows differ"),
+        (commit_keys.publish_staged_records, "transaction.put_all(as_records(rows), ())", "rows differ"),
     ],
 )
 def test_a_whole_restore_that_leaves_a_step_out_is_noticed(function: object, piece: str, noticed: str) -> None:

@@ -47,7 +47,7 @@ class Stage:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.place = FlakyDestination(cluster.world.places, cluster.world.random)
-        self.archive = self.place.steady_archive()
+        self.archive = self.place.reliable_archive()
 
     async def run(self, *statements: str) -> None:
         await (await self.cluster.session(self.cluster.controller)).run(*statements)
@@ -63,7 +63,7 @@ class Stage:
 
     @property
     def kept(self) -> list[str]:
-        rows = self.cluster[self.cluster.controller].store.protected_timestamps.rows_here()
+        rows = self.cluster[self.cluster.controller].store.protected_timestamps.local_rows()
         return [name for name, row in rows.items() if row.versions]
 
     async def next_backup(self, seconds: float = 10) -> None:
@@ -216,7 +216,7 @@ async def the_place_refuses_files_for_long(s: Stage) -> None:
     await s.schedule()
     await s.next_backup()
     s.place.refused = "manifest"  # each attempt renews the protection of the unfinished backup
-    rows = s.cluster[1].store.protected_timestamps.rows_here
+    rows = s.cluster[1].store.protected_timestamps.local_rows
     oldest = rows()["place"].timestamp
     await until(lambda: all(rows()[name].timestamp > oldest for name in s.kept), 30)
     s.place.refused = ""

@@ -201,7 +201,7 @@ MUTANTS = {
     ),
     "spans take the rows of others": (
         a_row_that_was_locked_before_stays_its_holders,
-        mutated(span_locks.spans_in_way, "leader.locks.holds(key, txn)", "None"),
+        mutated(span_locks.conflicting_spans, "leader.locks.holds(key, txn)", "None"),
     ),
     "spans are not reclaimed": (spans_outlive_their_leader, mutated(reclaim._accept, "claim.spans", "()")),
     "spans are not checked": (

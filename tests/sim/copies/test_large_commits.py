@@ -11,7 +11,7 @@ import pytest
 from shardforge.shard.calls.copies import ReadIndex
 from shardforge.shard.copies import pending_keys
 from shardforge.shard.leader import resolution
-from shardforge.shard.leader.read_priority import PAUSE_SECONDS, STEP_PARTS
+from shardforge.shard.leader.read_priority import PAUSE_SECONDS, STEP_DIVISOR
 from shardforge.shard.sharing import mirrors
 from shardforge.shard.state.command import Resolve
 from shardforge.sim.network import RAFT
@@ -108,7 +108,7 @@ def test_a_resolution_closes_no_mirror(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_resolution_pauses_only_for_reads_and_ends_beside_them(sql: dict[str, int], node: int) -> None:
     async def scene(s: Stage) -> None:
         reader, pending = await s.cluster.session(node), leader_of(s).pending
-        pauses = ROWS / resolution.KEYS_A_STEP * STEP_PARTS * PAUSE_SECONDS
+        pauses = ROWS / resolution.KEYS_A_STEP * STEP_DIVISOR * PAUSE_SECONDS
         await s.writer.run(f"INSERT INTO a {FILL}")
         began = now()
         await until(lambda: not pending.commits)

@@ -21,14 +21,14 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import WRITE_BYTES
 from shardforge.shard.sharing.commit_ends import BUSY_COMMITS
 from shardforge.shard.sharing.loans import LOAN_SECONDS
-from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, PERIOD_LOOKS
+from shardforge.shard.sharing.mirrors import IDLE_PERIODS_MAX, LOOK_SECONDS, PAUSES, POLLS_PER_PERIOD
 from shardforge.sim.network import RAFT
 from tests.asynchronous import given_by
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, Stage, play
 from tests.sim.scenes import Held, SceneClient, now, until
 from tests.sim.seeds import assert_sound
 
-PERIOD_SECONDS = PERIOD_LOOKS * LOOK_SECONDS
+PERIOD_SECONDS = POLLS_PER_PERIOD * LOOK_SECONDS
 SEEDS = max(4, int(os.environ.get("SIM_SEEDS", "100")) // 4)
 WORKLOADS = ("append", "bank", "ddl", "register")
 

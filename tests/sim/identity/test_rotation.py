@@ -136,7 +136,7 @@ async def a_late_step_changes_nothing(cluster: Cluster) -> None:
 
 MISTAKES = {
     a_node_that_has_left_is_locked_out: (key.begun, " and not leaving(members)", ""),
-    a_member_that_is_down_delays_the_rotation_and_returns: (key.all_hold, "return all(", "return any("),
+    a_member_that_is_down_delays_the_rotation_and_returns: (key.all_members_have_key, "return all(", "return any("),
     a_node_that_is_lost_amid_a_rotation_knows_nothing_of_the_next: (
         key.rotation_goal,
         "-key.step % ROTATION_STEPS + ROTATION_STEPS",
@@ -144,7 +144,7 @@ MISTAKES = {
     ),
     a_rotation_outlives_a_power_failure: (Keyring.job, "at_once=True", "at_once=not self.key.step"),
     a_node_joins_with_the_old_key_amid_a_rotation: (
-        AdmissionService.on_stranger,
+        AdmissionService.on_join_request,
         " and admission.key.accepted == before.accepted == (before.secret,)",
         "",
     ),

@@ -45,7 +45,7 @@ async def is_stopped_by_the_first_cluster(
     await found_second_cluster(cluster, has_key=has_key)
     if has_moved_shards:
         await cluster.crash(1)
-        node.disk.directory.found_no_more()
+        node.disk.directory.clear_founder()
         await cluster.restart(1)
     if recovered:
         await cluster.crash(1)

@@ -17,7 +17,7 @@ from shardforge.node.sick_watch import SickWatch
 from shardforge.shard.replica.replica import Replica
 from shardforge.sim.cluster import SETTINGS
 from shardforge.sim.run import simulate
-from shardforge.sim.sickness import TABLE, judge_all, judge_one, make_rows, suffering, writes_at
+from shardforge.sim.sickness import TABLE, check_all_degraded, judge_one, make_rows, suffering, writes_at
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
@@ -66,7 +66,7 @@ def play_all(ailment: str) -> None:
     async def scene(cluster: Cluster) -> None:
         await spread(cluster)
         instances = [node.instance for node in cluster.nodes]
-        assert await judge_all(cluster.world, cluster.nodes, ailment, 1.0) == []
+        assert await check_all_degraded(cluster.world, cluster.nodes, ailment, 1.0) == []
         assert [node.instance for node in cluster.nodes] == instances
 
     run_scene(scene)

@@ -129,7 +129,7 @@ class Regions:
         assert sold
         assert sold <= await b.sales()
         assert (a.takes_writes, b.takes_writes) == (False, True)
-        assert await ownership.owner_of(self.place.steady_archive()) == "b"
+        assert await ownership.owner_of(self.place.reliable_archive()) == "b"
 
 
 def on_two_regions(scene: Callable[[Regions], Awaitable[None]], seed: int = 0, nodes: int = 1) -> Callable[[], None]:
@@ -155,7 +155,7 @@ async def test_a_cluster_that_was_replaced_takes_writes_only_by_force(r: Regions
     await r.b.command(Roles.promote)
     await r.b.command(Roles.take_over)
     assert r.b[1].lifecycle.backup_status()["last_error"] is None
-    assert [backup.cluster for backup in await r.place.steady_archive().backups() if backup.full] == ["a", "b"]
+    assert [backup.cluster for backup in await r.place.reliable_archive().backups() if backup.full] == ["a", "b"]
     await r.a.start(1)
     said = await r.a.refusal(Roles.demote)
     assert "the writes are stopped" in said
@@ -186,7 +186,7 @@ async def test_writes_can_be_stopped_without_a_place(r: Regions) -> None:
 async def test_the_right_to_take_a_place_over_ends(r: Regions) -> None:
     await r.followed()
     await r.b.command(Roles.promote)
-    archive = r.place.steady_archive()
+    archive = r.place.reliable_archive()
     await r.a.crash(1)
     await ownership.inherit(archive, [], "third", 0, ["a"])
     assert "has not followed, third" in await r.b.refusal(Roles.take_over)

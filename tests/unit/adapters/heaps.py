@@ -47,12 +47,12 @@ def no_collection_grows_with_what_is_kept() -> None:
     for _ in range(30):
         kept.append([[n] for n in range(10_000)])
         times.aging += collector.AGED_SECONDS / 2.5
-        collector.collect_some(times)
+        collector.collect_step(times)
     assert 20_000 < max(sizes) < 40_000, max(sizes)
 
     kept.append([[n] for n in range(100_000)])  # as one long turn would, which loads a catalog
     times.aging += 2 * collector.AGED_SECONDS_MAX
-    collector.collect_some(times)
+    collector.collect_step(times)
     gc.collect()
     assert max(sizes) < 40_000, max(sizes)
 
@@ -62,10 +62,10 @@ def old_cycles_go_before_they_are_frozen() -> None:
     gc.collect(1)
     old = weakref.ref(cycle)
     del cycle
-    collector.collect_some(times)
+    collector.collect_step(times)
     assert old() is not None
     times.aging = collector.AGED_SECONDS
-    collector.collect_some(times)
+    collector.collect_step(times)
     assert old() is None
 
 
@@ -76,7 +76,7 @@ def a_cache_of_plain_values_is_frozen() -> None:
         cache[number] = (number, b"row")
         gc.collect(0)  # it stops tracking the tuple
         times.aging = collector.AGED_SECONDS
-        collector.collect_some(times)
+        collector.collect_step(times)
     cache[3] = (number, b"row")
     assert not any(one is cache for one in gc.get_objects())
 

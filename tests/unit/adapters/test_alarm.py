@@ -151,7 +151,7 @@ async def test_nobody_runs_amid_cleaning_up():
 
 
 def test_work_does_not_stop_amid_a_call_that_may_be_of_compiled_code():
-    assert not module("sql.bind.x")["calling"](lambda: alarm.may_stop(sys._getframe(1)))
+    assert not module("sql.bind.x")["calling"](lambda: alarm.can_interrupt(sys._getframe(1)))
 
 
 @pytest.mark.interpreted

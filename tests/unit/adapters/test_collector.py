@@ -10,15 +10,15 @@ from random import Random
 import pytest
 
 from shardforge.adapters import collector, frozen
-from shardforge.adapters.collector import SAMPLES, CollectionTimes, Searches, Use, keep_young_objects_few
-from shardforge.adapters.cycles import Marks, components, reached_from
+from shardforge.adapters.collector import SAMPLES, CollectionTimes, Searches, Use, schedule_young_collections
+from shardforge.adapters.cycles import Marks, components, mark_reachable
 from tests.unit.adapters import heaps
 
 
 async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(collector, "WORK_SECONDS", 0.0001)
     rows = [[n] for n in range(50_000)]
-    keep_young_objects_few(CollectionTimes())
+    schedule_young_collections(CollectionTimes())
     for at in range(len(rows)):
         rows[at] = [at]
     assert len(gc.get_objects(0)) > len(rows) // 2, "the collector's own count has not noticed them"
@@ -96,8 +96,8 @@ def test_growth_that_new_plans_explain_brings_no_search(garbage: int, is_due: bo
 def test_large_work_puts_a_search_off_but_not_for_ever():
     assert not any(answers([1000] + [9000] * 20, busy=True))
     searches = Searches(Use(1000, 7, 50.0))
-    assert not searches.is_due(Use(9000, 7, 50.0 + 900 * collector.WORK_SECONDS_A_BLOCK), busy=True)
-    assert searches.is_due(Use(9000, 7, 50.0 + 1100 * collector.WORK_SECONDS_A_BLOCK), busy=True)
+    assert not searches.is_due(Use(9000, 7, 50.0 + 900 * collector.CPU_SECONDS_PER_BLOCK), busy=True)
+    assert searches.is_due(Use(9000, 7, 50.0 + 1100 * collector.CPU_SECONDS_PER_BLOCK), busy=True)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -106,7 +106,7 @@ def test_groups_are_the_objects_that_reach_one_another_and_follow_what_they_reac
     nodes: list[list] = [[] for _ in range(30)]
     for _ in range(chance.randrange(20, 60)):
         chance.choice(nodes).append(chance.choice(nodes))
-    reached, marks = {id(node): reached_from([node]) for node in nodes}, Marks()
+    reached, marks = {id(node): mark_reachable([node]) for node in nodes}, Marks()
     groups = [group for node in nodes for group in components(node, marks)]
     place = {id(node): number for number, group in enumerate(groups) for node in group}
     assert sum(map(len, groups)) == len(place) == len(nodes)

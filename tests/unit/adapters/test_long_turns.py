@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.adapters import long_turns
 from shardforge.adapters.collector import CollectionTimes
-from shardforge.adapters.long_turns import LINE_SECONDS, LINES_AT_ONCE, Lines, LongTurns, Turn, Work
+from shardforge.adapters.long_turns import BURST_LINES, LINE_SECONDS, Lines, LongTurns, Turn, Work
 from shardforge.adapters.metrics import metrics_text
 from shardforge.server.calls import Call
 from tests.inprocess import running_node, session_of
@@ -39,7 +39,7 @@ def test_a_flood_of_turns_gets_few_lines_which_leave_none_out():
         lines.add(Turn(9.0 if second == 1055 else 0.3, 0.0, 0.0, Work()))
         written += filter(None, [lines.take(second)])
     written += filter(None, [lines.take(1100 + LINE_SECONDS)])
-    assert len(written) == LINES_AT_ONCE + 100 // LINE_SECONDS
+    assert len(written) == BURST_LINES + 100 // LINE_SECONDS
     assert sum(int(line.split()[-3]) if "longest of" in line else 1 for line in written) == 100
     assert sum("blocked for 9000 ms" in line for line in written) == 1
     assert not lines.take(5000.0)

@@ -193,7 +193,7 @@ async def test_two_first_backups_agree_on_one_header(tmp_path: Path) -> None:
     (tmp_path / HEADER).unlink()
     await Archive.open(StoredDestination(str(tmp_path)), KEY, create=True)
     with pytest.raises(StorageError, match="initialized the destination first"):
-        await one.keep_header()
+        await one.ensure_header_copies()
 
 
 @pytest.mark.parametrize("made_with", [KEY, KEY.strip()])

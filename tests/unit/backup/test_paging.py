@@ -38,7 +38,7 @@ def key_of(number: int) -> bytes:
 
 def pages(path: Path, wanted: tuple[int, int, int], size: int, cursor: bytes = b"k") -> Iterator[tuple[list, bytes]]:
     place = HistoryCursor.of(cursor)
-    span, decided = (place.engine_key, END.engine_key), place.dealt_with(wanted[1])
+    span, decided = (place.engine_key, END.engine_key), place.decided_key(wanted[1])
     with closing(paging.Paging(PagesRequest(str(path), *span, END.cursor, place.key, decided, *wanted, size))) as job:
         while cursor != END.cursor:
             page = job.page()
@@ -61,7 +61,7 @@ def collect(engine: RocksEngine, horizon: int) -> None:
     old = [key for key in engine.keys(b"v", b"w") if mvcc.seen_by(key, horizon)]
     kept = {key for key, _ in mvcc.newest_pairs([(key, b"") for key in old], 0, horizon)}
     gone = [key for key in reversed(old) if key not in kept]
-    engine.write([*((key, None) for key in gone), *filter(None, (mvcc.remembered_deletion(key, 1) for key in gone))])
+    engine.write([*((key, None) for key in gone), *filter(None, (mvcc.deletion_record_write(key, 1) for key in gone))])
 
 
 @pytest.mark.parametrize("seed", range(2))

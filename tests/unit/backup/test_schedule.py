@@ -79,13 +79,13 @@ def test_a_stranger_does_not_learn_where_the_backups_are() -> None:
 
 
 def test_pauses_after_failures_grow_up_to_the_interval() -> None:
-    assert [rules.pause_after(TERMS, failures) for failures in (0, 1, 2, 3, 5, 10**6)] == [10, 1, 2, 4, 10, 10]
-    assert rules.pause_after(TERMS._replace(every=3600), 10**6) == rules.RETRY_SECONDS_MAX
+    assert [rules.next_attempt_delay(TERMS, failures) for failures in (0, 1, 2, 3, 5, 10**6)] == [10, 1, 2, 4, 10, 10]
+    assert rules.next_attempt_delay(TERMS._replace(every=3600), 10**6) == rules.RETRY_SECONDS_MAX
 
 
 def test_a_clock_that_is_ahead_prunes_nothing_more() -> None:
-    assert rules.pruned_before(TERMS, 500_000_000, 10**18) == rules.pruned_before(TERMS, 10**18, 500_000_000) == 4e8
-    assert rules.pruned_before(TERMS._replace(keep=0), 10**18, 10**18) == 0
+    assert rules.prune_cutoff(TERMS, 500_000_000, 10**18) == rules.prune_cutoff(TERMS, 10**18, 500_000_000) == 4e8
+    assert rules.prune_cutoff(TERMS._replace(keep=0), 10**18, 10**18) == 0
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from shardforge.backup.archive import Backup, Survey, id_of
 from shardforge.backup.header import FORMAT
 from shardforge.backup.lineage import Lineage, with_lineage
-from shardforge.backup.standby.history import Doubt, continues, followed_line
+from shardforge.backup.standby.history import Doubt, continues, followed_backups
 from shardforge.backup.standby.offer import Offer, hindrance
 from shardforge.backup.standby.record import Record
 from shardforge.backup.standby.steps import Step, next_step
@@ -22,8 +22,8 @@ def backup(after: int, until: int, cluster: str = "") -> Backup:
 def test_a_standby_of_release_040_follows_an_upgrade_but_no_other_cluster() -> None:
     old, record = [backup(0, 10), backup(10, 20)], Record("/backups", applied=20, applied_us=20)
     upgraded = [*old, backup(20, 30, "ours")]
-    assert followed_line([*upgraded, backup(0, 40, "other")], record) == upgraded
-    assert followed_line([*old, backup(0, 30, "other"), backup(30, 40, "other")], record) == old
+    assert followed_backups([*upgraded, backup(0, 40, "other")], record) == upgraded
+    assert followed_backups([*old, backup(0, 30, "other"), backup(30, 40, "other")], record) == old
 
 
 def test_a_promotion_has_an_error_if_the_controller_does_not_see_its_moment() -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from shardforge import __version__
 from shardforge.cluster.liveness import LivenessSnapshot
-from shardforge.cluster.members import DRAINING, Member, admit, drained, like_its_machine
+from shardforge.cluster.members import DRAINING, Member, admit, drained, with_machine_observer_flag
 from shardforge.cluster.placement import Move, ShardState, View, shard_goal
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
@@ -90,7 +90,7 @@ def test_a_further_process_observes_and_leaves_as_its_machine_does() -> None:
 
 def test_observers_of_an_earlier_version_vote_and_lose_their_copies() -> None:
     first, second, _ = machines(1)
-    assert like_its_machine(replace(second, observer=True), [first]) == second
+    assert with_machine_observer_flag(replace(second, observer=True), [first]) == second
     for number in (0, 1):
         copied = shard(11, learners=(12, 13), number=number)
         assert not view(1).is_fully_placed(copied)

@@ -20,7 +20,7 @@ from shardforge.cluster.placement import (
     shard_goal,
 )
 from shardforge.cluster.plan import MOVE_SECONDS, MoveTracker, Plan, Settings, plan_of
-from shardforge.cluster.rebalance import MIB, Balance, due_shares
+from shardforge.cluster.rebalance import MIB, Balance, fair_shares
 from shardforge.cluster.usage import ProcessUse
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
@@ -194,9 +194,9 @@ def test_the_meta_shard_has_five_voters_where_five_nodes_can_vote() -> None:
 
 
 def test_a_small_zone_is_due_more_on_each_node() -> None:
-    even = due_shares(view())
+    even = fair_shares(view())
     assert all(abs(share - 1 / 6) < 1e-6 for share in even.values())
-    uneven = due_shares(view(1, 2, 3, 4, 5))
+    uneven = fair_shares(view(1, 2, 3, 4, 5))
     assert [round(uneven[NodeId(n)], 3) for n in (1, 2, 3)] == [0.167, 0.167, 0.333]
     assert abs(sum(uneven.values()) - 1) < 1e-6
 

@@ -7,8 +7,8 @@ from itertools import product
 
 import pytest
 
-from shardforge.cluster.sickness import Cause, Condition, Diagnosis, Symptom, sick_nodes, symptom_of, usual_vitals
-from shardforge.cluster.vitals import Chart, Nap, Vitals, of_majority
+from shardforge.cluster.sickness import Cause, Condition, Diagnosis, Symptom, majority_vitals, sick_nodes, symptom_of
+from shardforge.cluster.vitals import Chart, Nap, Vitals, majority_value
 
 THREE = {1: 1, 2: 1, 3: 1}
 WELL = Vitals(sync=3, lag=1, work=200, core_wait=20, round_trip=1)
@@ -17,7 +17,7 @@ WELL = Vitals(sync=3, lag=1, work=200, core_wait=20, round_trip=1)
 def cause_among(*vitals: Vitals) -> Cause | None:
     """That of the first node."""
     conditions = {node: Condition(one) for node, one in enumerate(vitals, 1)}
-    found = symptom_of(vitals[0], usual_vitals(conditions, dict.fromkeys(conditions, 1)))
+    found = symptom_of(vitals[0], majority_vitals(conditions, dict.fromkeys(conditions, 1)))
     return found and found.cause
 
 
@@ -60,7 +60,7 @@ def test_one_stall_explains_the_sync_and_the_probes_that_it_holds_up() -> None:
     """They count twice: when the stalled round ends, and when they end in the next one."""
     chart = Chart(1)
     for late, taken in [(6000, 6000), (0, 6010), *[(0, 1)] * 8]:
-        chart.note_nap(Nap(500, late, ran=1, waited=0, work=1))
+        chart.record_sleep(Nap(500, late, ran=1, waited=0, work=1))
         chart.note_trip(2, taken)
         chart.note_trip(3, taken)
         chart.end_round(taken, [2, 3])
@@ -82,8 +82,8 @@ def test_a_node_needs_only_the_links_to_a_majority() -> None:
 
 def test_a_machine_counts_once_however_many_processes_it_has() -> None:
     weights = {1: 4, 2: 4, 3: 1, 4: 1, 5: 1, 6: 1}
-    assert of_majority({1: 5, 2: 7, 3: 900, 4: 900, 5: 900, 6: 900}, weights) == 7
-    assert of_majority({3: 1, 4: 1, 5: 1, 6: 1}, weights) is None
+    assert majority_value({1: 5, 2: 7, 3: 900, 4: 900, 5: 900, 6: 900}, weights) == 7
+    assert majority_value({3: 1, 4: 1, 5: 1, 6: 1}, weights) is None
     conditions = {node: Condition(WELL, Symptom(Cause.DISK, 900) if node > 2 else None) for node in weights}
     assert sick_nodes(conditions, weights, ()).keys() == {3, 4, 5, 6}
 
@@ -120,6 +120,6 @@ def test_nobody_falls_sick_when_all_disks_slow_down_at_once(seed: int) -> None:
             charts[node].end_round(choice.uniform(500, 700) if number % 30 > 10 else 2, nodes)
             own = charts[node].vitals(THREE)
             heard = {other: Condition(told[other][-choice.choice((1, 2)) if other < node else -1]) for other in nodes}
-            diagnoses[node].end_round(symptom_of(own, usual_vitals(heard | {node: Condition(own)}, THREE)))
+            diagnoses[node].end_round(symptom_of(own, majority_vitals(heard | {node: Condition(own)}, THREE)))
             told[node].append(own)
             assert diagnoses[node].symptom is None

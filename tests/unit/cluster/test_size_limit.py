@@ -11,7 +11,7 @@ from shardforge.cluster import rebalance
 from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import Member
 from shardforge.cluster.placement import ShardState, View
-from shardforge.cluster.rebalance import Balance, byte_moves, movable, will_hold
+from shardforge.cluster.rebalance import Balance, byte_moves, movable, projected_bytes
 from shardforge.cluster.size_limit import LowestLimit, size_limit
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
@@ -68,7 +68,7 @@ def settled(seen: View, shards: list[ShardState]) -> list[ShardState]:
     """The shards when nothing moves any more."""
     by_id = {shard.id: shard for shard in shards}
     for _ in range(3 * len(shards)):
-        moves = byte_moves(seen, by_id.values(), will_hold(by_id.values(), {}, seen.able), Balance(0.2), 4)
+        moves = byte_moves(seen, by_id.values(), projected_bytes(by_id.values(), {}, seen.able), Balance(0.2), 4)
         if not moves:
             return list(by_id.values())
         for shard, source, target in moves:
@@ -99,7 +99,7 @@ def test_a_process_that_starts_again_moves_nothing() -> None:
     shards = settled(view(4, 8), shards_of([12 * GB] * 4, 7))
     for silent in view(4, 8).able:
         seen = View(members_of(4, 8), LivenessSnapshot(view(4, 8).able - {silent}, frozenset(), frozenset()), 3)
-        assert not byte_moves(seen, movable(seen, shards, ()), will_hold(shards, {}, seen.able), Balance(0.2), 4)
+        assert not byte_moves(seen, movable(seen, shards, ()), projected_bytes(shards, {}, seen.able), Balance(0.2), 4)
 
 
 def test_machines_within_their_band_cost_no_search(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from shardforge.cluster.status import NodeStatus, document
 from shardforge.cluster.upgrade import Stance, agreed, all_pinned
 from shardforge.errors import ConsensusError
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.lost_identity import make_identity_anew
+from shardforge.storage.lost_identity import rebuild_identity
 from shardforge.versions import NEWEST, OLDEST, VersionState, newest_known_to
 
 THREE = [Member(n, f"a:{n}") for n in (1, 2, 3)]
@@ -57,15 +57,15 @@ def test_a_pin_for_an_earlier_proposal_does_not_count() -> None:
 
 
 def test_only_a_newer_book_takes_a_pin_back() -> None:
-    assert VersionState.at(OLDEST).after_hearing(OLDEST, NEWEST, (2, 50)) == PINNED
-    assert PINNED.after_hearing(OLDEST, 0, (1, 99)) == PINNED
-    assert PINNED.after_hearing(OLDEST, 0, (3, 1)) == VersionState.at(OLDEST)
+    assert VersionState.at(OLDEST).after_address_book(OLDEST, NEWEST, (2, 50)) == PINNED
+    assert PINNED.after_address_book(OLDEST, 0, (1, 99)) == PINNED
+    assert PINNED.after_address_book(OLDEST, 0, (3, 1)) == VersionState.at(OLDEST)
 
 
 def test_a_version_never_falls() -> None:
-    raised = PINNED.after_hearing(NEWEST, 0, (2, 51))
+    raised = PINNED.after_address_book(NEWEST, 0, (2, 51))
     assert raised == VersionState.at(NEWEST)
-    assert raised.after_hearing(OLDEST, 0, (9, 1)) == raised
+    assert raised.after_address_book(OLDEST, 0, (9, 1)) == raised
 
 
 def test_the_previous_release_joins_until_the_version_is_raised() -> None:
@@ -95,7 +95,7 @@ def test_a_founder_begins_at_the_newest_version_and_stays_there(tmp_path: Path) 
     directory = DataDirectory.open(tmp_path, node_id=1, cluster_name="c")
     directory.write_version(directory.version)
     assert directory.node.founder
-    directory.found_no_more()
+    directory.clear_founder()
     assert directory.version == VersionState.at(NEWEST)
     directory.close()
 
@@ -104,7 +104,7 @@ def test_a_directory_that_has_lost_its_version_refuses_older_releases(tmp_path: 
     DataDirectory.open(tmp_path, node_id=1, cluster_name="c").close()
     for file in (tmp_path / "cluster").glob("node.toml*"):
         file.write_text("damaged")
-    assert make_identity_anew(tmp_path, "c", 1)
+    assert rebuild_identity(tmp_path, "c", 1)
     directory = DataDirectory.take(tmp_path)
     assert directory.version == VersionState(OLDEST, NEWEST)
     directory.close()

@@ -69,7 +69,7 @@ def test_roles_settings_and_definitions_must_change_at_both_sides():
         source.rows(BEFORE)
         [(verifier,)] = source.rows("SELECT rolpassword FROM pg_authid WHERE rolname = 'ann'")
         target.rows(f"{BEFORE.replace('old', verifier)}; {workspace.CREATE}")
-        drift.note_beginning(target.connection, drift.digests_of(source))
+        drift.store_baseline(target.connection, drift.digests_of(source))
         for statement in (*CHANGES, HARMLESS):
             source.rows(statement)
         assert losses() == set(CHANGES.values())

@@ -8,7 +8,7 @@ import threading
 from shardforge.adapters.metrics import metrics_text
 from shardforge.ids import NodeId
 from shardforge.node import Node
-from shardforge.node.metrics import asked_of
+from shardforge.node.metrics import thread_safe_reader
 from shardforge.telemetry.counters import Labelled
 from tests.inprocess import run, session_of
 from tests.three_nodes import Three, until
@@ -126,13 +126,13 @@ def test_other_threads_get_metrics_of_the_loop_or_none_soon(monkeypatch, caplog)
 
     async def test() -> None:
         loop = asyncio.get_running_loop()
-        ask = asked_of(loop, lambda: {"thread": threading.get_ident()})
+        ask = thread_safe_reader(loop, lambda: {"thread": threading.get_ident()})
         assert await asyncio.to_thread(ask) == {"thread": threading.get_ident()}
 
     asyncio.run(test())
     stopped = asyncio.new_event_loop()
     with caplog.at_level("WARNING"):
-        assert asked_of(stopped, dict)() == {}
+        assert thread_safe_reader(stopped, dict)() == {}
     assert "collecting the metrics timed out" in caplog.text
     stopped.run_until_complete(asyncio.sleep(0))
     stopped.close()

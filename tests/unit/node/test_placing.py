@@ -68,13 +68,13 @@ async def four() -> AsyncIterator[Four]:
 
 
 def voters(controller: ClusterController, shard: int) -> set[int]:
-    return set(controller.sight_of(ShardId(shard)).members.voters)
+    return set(controller.overview_of(ShardId(shard)).members.voters)
 
 
 def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
     """A node that votes in the shard, the controller if it does, and one that does not."""
     there = voters(controller, shard)
-    leader = controller.sight_of(ShardId(shard)).leader
+    leader = controller.overview_of(ShardId(shard)).leader
     source = leader if leader in there else min(there)
     return NodeId(source), NodeId(({1, 2, 3, 4} - there).pop())
 
@@ -213,7 +213,7 @@ async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(
         return caught.value.message
 
     assert f"node {target} has no room" in await refused(operations.move(shard, source, target))
-    empty = msgspec.structs.replace(controller.sight_of(shard).descriptor, voters=())
+    empty = msgspec.structs.replace(controller.overview_of(shard).descriptor, voters=())
     await refused(controller_node.peering.calls.to(target, CREATE, [empty]))
     await operations.split(shard, empty.span.start + b"\0\2")
     await until(lambda: controller.roomless() == {target, follower})
@@ -228,7 +228,7 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
     _, controller = await four.settled()
     shard = ShardId(1)
     _, target = homes(controller, 1)
-    before = controller.sight_of(shard)
+    before = controller.overview_of(shard)
     assert before.leader is not None
     old = before._replace(applied=10**9)
     host = four.nodes[target].host
@@ -242,14 +242,14 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
     replica = host.find(shard)
     assert replica is not None
     await until(lambda: target in replica.group.members.learners)
-    await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})
+    await controller._keeper.remove_surplus(target, {shard}, {shard: old}, {})
     assert host.find(shard) is replica
     leaves = ConfChange((Change(ChangeKind.REMOVE, target),))
     assert not await controller._keeper._leaders.change(before.leader, shard, before.members, leaves), "outdated"
     assert await controller._keeper._leaders.change(before.leader, shard, replica.group.members, leaves)
     async with asyncio.timeout(10):
         while host.find(shard) is not None:  # as rounds would do it
-            await controller._keeper.remove_spare(target, {shard}, {shard: old}, {})
+            await controller._keeper.remove_surplus(target, {shard}, {shard: old}, {})
             await asyncio.sleep(0.01)
 
 

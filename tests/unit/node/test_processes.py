@@ -16,13 +16,13 @@ import pytest
 
 from shardforge.cli.cluster_tables import nodes
 from shardforge.cluster.members import LEFT, Member, further, superseded
-from shardforge.cluster.processes import WELL_SECONDS, Restarts, divided, settings_of
+from shardforge.cluster.processes import STABLE_SECONDS, Restarts, divided, settings_of
 from shardforge.config import MIB, Config, ConfigError, load
 from shardforge.config.resources import core_count, fitting_processes
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.server.handover import FULL_LEADER, NO_ROOM, REPORT, Intake, Links, Share
-from shardforge.server.listener import Callers, Listener, is_clients
+from shardforge.server.listener import Callers, Listener, is_postgres_client
 from shardforge.server.lobby import Lobby
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
@@ -90,7 +90,7 @@ def test_a_process_that_ends_again_and_again_waits_longer() -> None:
     pauses = [restarts.pause(1) for _ in range(12)]
     assert pauses[:5] == [0, 0.1, 0.2, 0.4, 0.8]
     assert pauses[-2:] == [30, 30]
-    assert restarts.pause(WELL_SECONDS) == 0
+    assert restarts.pause(STABLE_SECONDS) == 0
     assert restarts.pause(1) == 0.1
 
 
@@ -107,19 +107,19 @@ def test_folders_of_further_processes_are_known_by_their_numbers(tmp_path: Path)
     for name in ("process_10", "process_2", "process_x", "process_", "process_02", "process_3.left1"):
         directory(first / name)
     (first / "process_4").mkdir()  # it never joined
-    assert list(process_folders.further_folders(first)) == [2, 10]
+    assert list(process_folders.additional_folders(first)) == [2, 10]
     assert process_folders.machine_directory(first / "process_2") == process_folders.machine_directory(first) == first
 
 
 def test_a_folder_with_a_replica_is_neither_overlooked_nor_deleted(tmp_path: Path) -> None:
     directory(tmp_path)
     empty = directory(tmp_path / "process_2")
-    process_folders.require_whole(tmp_path)
+    process_folders.require_single_process(tmp_path)
     assert process_folders.retire(empty) is None
     for count in (1, 2):
         full = directory(tmp_path / "process_2", shard=True)
         with pytest.raises(StorageError, match="there are shards in process_2"):
-            process_folders.require_whole(tmp_path)
+            process_folders.require_single_process(tmp_path)
         assert process_folders.retire(full) == tmp_path / f"process_2.left{count}"
     assert [process_folders.holds_replicas(folder) for folder in tmp_path.glob("process_*")] == [True, True]
 
@@ -374,10 +374,10 @@ def test_grpc_with_tls_stays_with_the_first_process() -> None:
             context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname="a.test").do_handshake()
         return sent.read()
 
-    assert is_clients(greeting("postgresql"))
-    assert not is_clients(greeting("h2"))
-    assert is_clients(STARTUP)
-    assert not is_clients(b"PRI * HTTP/2.0\r\n")
+    assert is_postgres_client(greeting("postgresql"))
+    assert not is_postgres_client(greeting("h2"))
+    assert is_postgres_client(STARTUP)
+    assert not is_postgres_client(b"PRI * HTTP/2.0\r\n")
 
 
 @pytest.mark.parametrize("loop", LOOPS)

@@ -23,7 +23,7 @@ from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.disk.files import DiskFiles
 from shardforge.shard.log.consensus import encode_membership, found, membership_of
 from shardforge.shard.log.log import MemoryLog
-from shardforge.shard.repair.survivor import extent_of, go_on_alone
+from shardforge.shard.repair.survivor import extent_of, force_single_voter
 from shardforge.shard.state.command import Commit, encode
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -48,7 +48,7 @@ def test_everything_in_the_log_counts_but_changes_of_members() -> None:
     extent = extent_of(engine, log)
     assert (extent.last, extent.voters, extent.newest) == (start + 3, (1, 2, 3), 40)
     for _ in range(2):  # the second time finishes what a crash interrupted
-        go_on_alone(engine, log, NodeId(2))
+        force_single_voter(engine, log, NodeId(2))
         assert membership_of(engine) == ConfState(voters=(2,))
         assert log.read(start + 1, start + 4) == [(start + 1, 2, kept), (start + 2, 2, b"\0"), (start + 3, 2, kept)]
         assert log.hard_state.term > 2

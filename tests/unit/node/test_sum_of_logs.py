@@ -48,14 +48,14 @@ async def test_a_log_is_cut_only_beyond_the_sum_and_when_its_shard_is_idle(
     try:
         for _ in range(6):
             await write()
-        await watch.cut_idle_logs()
-        await watch.cut_idle_logs()
+        await watch.truncate_idle_logs()
+        await watch.truncate_idle_logs()
         assert not flushed, "within the sum"
         monkeypatch.setattr(space, "LOGS_BYTES_MIN", 2 * MB)
         await write()
-        await watch.cut_idle_logs()
+        await watch.truncate_idle_logs()
         assert not flushed, "busy"
-        await watch.cut_idle_logs()
+        await watch.truncate_idle_logs()
         await until(lambda: replica.machine.log.size < MB)
         assert len(list(directory.shard(1).wal.glob("*.log"))) == 1
         await store.close()

@@ -115,7 +115,7 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
 
     await until(handed_over)
     answers = [await verified(three, 1, asked=asked) for asked in (1, 2, 3)]
-    assert controller.sight_of(ShardId(1)).leader == other
+    assert controller.overview_of(ShardId(1)).leader == other
     for found in answers:
         assert (found["equal"], found["complete"]) == (True, True), found
         assert [replica["node"] for replica in found["replicas"]] == [1, 2, 3]

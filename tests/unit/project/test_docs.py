@@ -319,7 +319,7 @@ QUOTED = [
     ("reference/guarantees.md", "expire after {:g} hours", commit_keys.RETENTION_US / 3600e6),
     ("reference/guarantees.md", "no recovery point for {:g} minutes", rules.OUTAGE_SECONDS / 60),
     ("reference/guarantees.md", "a gap after {:g} s", rules.GRACE_SECONDS),
-    ("reference/guarantees.md", "they are kept for {:g} s", garbage.FOLLOWERS_US / 1e6),
+    ("reference/guarantees.md", "they are kept for {:g} s", garbage.LOW_SPACE_RETENTION_US / 1e6),
     ("reference/guarantees.md", "agree within {:g} s", clocks.TOLERANCE_US / 1e6),
     ("reference/shards.md", "never lower the limit below {:g} GB", size_limit.FLOOR_BYTES / 2**30),
     ("internals/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),

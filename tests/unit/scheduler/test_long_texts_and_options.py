@@ -22,7 +22,7 @@ from shardforge.sql.session.info import privilege_functions
 from shardforge.sql.types import oids, positions, record, tid
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.contrib import cube, ltree
-from shardforge.sql.types.integers import written_oid
+from shardforge.sql.types.integers import parse_numeric_oid
 from shardforge.sql.types.registry import input_function, send_function
 from tests.yields import Counting
 
@@ -48,7 +48,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "trigrams": lambda: (pg_trgm.strict_word_similarity("ab", "x" * TIMES + " ab"), 1.0),
     "parse_ident": lambda: (text_format.parse_ident(f'{BLANKS}{WORD}."a""b"', True).elements, (WORD, 'a"b')),
     "a qualified name": lambda: (split_name(f'{BLANKS}A.{BLANKS}"B"{BLANKS}'), ["a", "B"]),
-    "an oid": lambda: (written_oid("0" * 300_000 + "7"), 7),
+    "an oid": lambda: (parse_numeric_oid("0" * 300_000 + "7"), 7),
     "regclass": lambda: (input_function(oids.REGCLASS, STORED_TEXT)(BLANKS + "7"), 7),
     "oidvector": lambda: (list(input_function(oids.OIDVECTOR, STORED_TEXT)("1 " * TIMES)), [1] * TIMES),
     "privileges": lambda: (privilege_functions._wanted("table", "select," * TIMES + "select"), {("r", False)}),

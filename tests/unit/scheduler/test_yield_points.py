@@ -15,7 +15,7 @@ from shardforge.server.pgwire import backend, output
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.operators.sorting import Descending, Order
-from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of
+from shardforge.sql.execute.ordering import SLOW_SORT_BATCH, order_of
 from shardforge.sql.functions.textsearch import parser as textsearch_parser
 from shardforge.sql.plan.explain_expressions import Namer
 from shardforge.sql.types import oids
@@ -37,7 +37,7 @@ async def test_wide_rows_on_their_way_to_a_client_that_reads_fast(pacer: Countin
                 await client.ask(query(f"SELECT {outputs} FROM (SELECT {wide} FROM generate_series(1, 60) g) x"))
             yields.append(yielded.call_count)
     assert yields[0] == 0
-    assert yields[1] >= 60 * 1000 // backend.CELLS_AT_ONCE
+    assert yields[1] >= 60 * 1000 // backend.CELLS_PER_YIELD
 
 
 def test_a_portion_of_a_scan(pacer: Counting) -> None:
@@ -59,7 +59,7 @@ def test_rows_are_sorted_by_keys_of_which_some_are_missing(pacer: Counting) -> N
 def test_what_compares_slowly_is_sorted_in_smaller_portions(pacer: Counting) -> None:
     order = list(order_of([Descending(number) for number in range(COUNT)]))
     assert order == list(range(COUNT))[::-1]
-    assert pacer.yields >= COUNT // SLOW_AT_ONCE + COUNT // yielding.ROWS
+    assert pacer.yields >= COUNT // SLOW_SORT_BATCH + COUNT // yielding.ROWS
 
 
 @pytest.mark.parametrize("count", [0, 1, SHORT, SHORT + 1, 5 * SHORT + 7])
@@ -98,4 +98,4 @@ def test_the_pattern_of_text_search_is_made_on_a_thread(pacer: Counting, monkeyp
 def test_rows_of_many_columns(pacer: Counting) -> None:
     encoders = [lambda value: b"%d" % value] * 1000
     backend.data_rows([tuple(range(1000))] * 50, encoders, [])
-    assert pacer.yields >= 50 * 1000 // (backend.CELLS_AT_ONCE + 1000)
+    assert pacer.yields >= 50 * 1000 // (backend.CELLS_PER_YIELD + 1000)

@@ -226,7 +226,7 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_holder
     class Leaf:
         """Counted as long as it is there."""
 
-    leaves = [Leaf() for _ in range(3 * freeing.FREED_AT_ONCE)]
+    leaves = [Leaf() for _ in range(3 * freeing.FREE_BATCH_ROWS)]
     alive, shared = weakref.WeakSet(leaves), [leaves[0]]
     later_free = yielding.LaterFree(SimpleNamespace(parts=[partial(id, leaf) for leaf in leaves], shared=shared))
     del leaves, later_free
@@ -239,7 +239,7 @@ async def test_objects_of_any_class_are_freed_little_by_little_when_their_holder
 
 
 async def test_many_rows_are_freed_little_by_little() -> None:
-    rows = list(range(5 * freeing.FREED_AT_ONCE))
+    rows = list(range(5 * freeing.FREE_BATCH_ROWS))
     yielding.free_later(rows)
     left = [len(rows)]
     while rows:
@@ -253,7 +253,7 @@ async def test_many_rows_are_freed_little_by_little() -> None:
 
 
 async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, rows, order = 0.0, list(range(4 * freeing.FREED_AT_ONCE)), ""
+    now, rows, order = 0.0, list(range(4 * freeing.FREE_BATCH_ROWS)), ""
     monkeypatch.setattr(slices, "SLICE_SECONDS", 1.0)
     yielding.use(slices.Scheduler(lambda: now))
 
@@ -276,7 +276,7 @@ async def test_freeing_has_every_other_turn_and_others_come_between(monkeypatch:
 
 
 async def test_the_collector_does_not_look_through_a_pile_that_is_being_freed() -> None:
-    many = 5 * freeing.FREED_AT_ONCE
+    many = 5 * freeing.FREE_BATCH_ROWS
     pile = Pile(map(str, range(many)))
     gc.collect(1)
     del pile
@@ -288,7 +288,7 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
     class Leaf(str):
         __slots__ = ("__weakref__",)
 
-    many = 5 * freeing.FREED_AT_ONCE
+    many = 5 * freeing.FREE_BATCH_ROWS
     alive = weakref.WeakSet[Leaf]()
     document = Jsonb(LongList([[{"b": Leaf(number)} for number in range(many)], ["kept"]]))
     alive.update(item["b"] for item in document.value[0])
@@ -299,7 +299,7 @@ async def test_a_long_document_is_freed_little_by_little_and_what_others_have_of
         await asyncio.sleep(0)
         left.append(len(alive))
     assert left[0] == many
-    assert max(before - after for before, after in itertools.pairwise(left)) <= freeing.FREED_AT_ONCE
+    assert max(before - after for before, after in itertools.pairwise(left)) <= freeing.FREE_BATCH_ROWS
     assert other.value == ["kept"]
 
 

@@ -13,7 +13,7 @@ import pytest
 from shardforge.errors import NetworkError
 from shardforge.server import authentication
 from shardforge.server.authentication import WAIT_SECONDS_MAX, Attempt, Logins, failed
-from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
+from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FAILURES_PER_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
 from shardforge.server.lobby import Ticket
 from shardforge.sim.loop import SimLoop
 from shardforge.sql.session.process import Origin
@@ -38,7 +38,7 @@ def test_each_failure_doubles_the_pause_of_its_address_and_role():
 def test_guesses_at_many_roles_slow_the_address_but_not_who_has_logged_in_from_it():
     failures = FailedLogins()
     failures.succeed("proxy", "app")
-    for number in range(FREE_FOR_AN_ADDRESS + 10):
+    for number in range(FREE_FAILURES_PER_ADDRESS + 10):
         failures.fail("proxy", f"guess{number}", 0.0)
     assert (failures.pause("proxy", "another", 0.0), failures.pause("proxy", "app", 0.0)) == (PAUSE_SECONDS_MAX, 0)
 

@@ -16,14 +16,14 @@ from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import (
     Verifier,
+    mock_verifier,
     parse_verifier,
     secret_of,
-    unknown_verifier,
     usable_verifier,
 )
 from tests.refusals import fails_with
 
-UNKNOWN = unknown_verifier("ada", b"key")
+UNKNOWN = mock_verifier("ada", b"key")
 
 
 def exchange(password: str | None, binding: bytes = b"") -> ScramExchange:
@@ -50,9 +50,9 @@ def test_a_wrong_password_and_an_unknown_role_look_alike(known: bool) -> None:
 
 def test_a_name_that_nobody_has_keeps_its_salt() -> None:
     """A known one does: another salt at each attempt would tell them apart."""
-    first, second = (unknown_verifier(name, b"key").salt for name in ("ada", "bob"))
-    assert first == unknown_verifier("ada", b"key").salt != second
-    assert first != unknown_verifier("ada", b"other key").salt
+    first, second = (mock_verifier(name, b"key").salt for name in ("ada", "bob"))
+    assert first == mock_verifier("ada", b"key").salt != second
+    assert first != mock_verifier("ada", b"other key").salt
     assert len(first) == len(parse_verifier(secret_of("x")).salt)  # type: ignore[union-attr]
 
 

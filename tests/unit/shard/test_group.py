@@ -158,7 +158,7 @@ async def test_who_is_about_to_read_an_entry_has_it_at_once(group: Group):
     await group.write(2)
     applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     if follower.machine.when_applied(leader.machine.applied, lambda: applied.set_result(None)):
-        leader.group.tell_commits()
+        leader.group.send_commit_index()
         await asyncio.wait_for(applied, 5)
     assert follower.machine.applied == leader.machine.applied
 

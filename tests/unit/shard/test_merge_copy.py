@@ -22,7 +22,7 @@ KEYS = [b"h\x00\x30%03d" % number for number in range(60)]
 
 
 def stored(machine: Machine) -> list[tuple[bytes, bytes]]:
-    return [pair for span in mvcc.everything_of(*RIGHT.span.bounds) for pair in machine.engine.scan(*span)]
+    return [pair for span in mvcc.all_spans_of(*RIGHT.span.bounds) for pair in machine.engine.scan(*span)]
 
 
 def any_command(chance: random.Random, right: Machine, step: int) -> Command:

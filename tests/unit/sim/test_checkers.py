@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, wrong_lists
+from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies
 
 
 def _write(value: int, began: float, ended: float, outcome: str = "ok") -> Operation:
@@ -69,6 +69,6 @@ def _saw(key: int, *values: int) -> Element:
     ],
 )
 def test_lists(history: list[Transaction], final: dict[int, list[int]], part: str) -> None:
-    wrong = wrong_lists(history, final)
+    wrong = list_anomalies(history, final)
     assert bool(wrong) is bool(part)
     assert part in " ".join(wrong)

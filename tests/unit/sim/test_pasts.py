@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from shardforge.sim.pasts import Look, Move, wrong_pasts
+from shardforge.sim.pasts import Look, Move, stale_read_anomalies
 
 FIRST, SECOND = Move(11, 1, at=1.0), Move(12, 2, at=2.0)
 INSTEAD = Move(13, 2, at=5.0)
@@ -52,7 +52,7 @@ def test_what_any_replication_promises(
     *,
     may_lose: bool,
 ) -> None:
-    wrong = wrong_pasts(moves, looks, kept, may_lose=may_lose)
+    wrong = stale_read_anomalies(moves, looks, kept, may_lose=may_lose)
     assert len(wrong) == bool(part)
     assert part in "".join(wrong)
 
@@ -75,8 +75,8 @@ LOST: list[Case] = [
 def test_what_asynchronous_replication_may_lose(
     moves: Sequence[Move], looks: Sequence[Look], kept: tuple[int, ...], part: str
 ) -> None:
-    wrong = wrong_pasts(moves, looks, kept, may_lose=True)
+    wrong = stale_read_anomalies(moves, looks, kept, may_lose=True)
     assert len(wrong) == bool(part)
     assert part in "".join(wrong)
-    [first, *_] = wrong_pasts(moves, looks, kept, may_lose=False)
+    [first, *_] = stale_read_anomalies(moves, looks, kept, may_lose=False)
     assert "was acknowledged, and is lost" in first

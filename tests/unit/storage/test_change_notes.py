@@ -98,13 +98,13 @@ def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_
     notes = ChangeNotes(engine)
     commit(engine, notes, [key_of(number) for number in range(5000)], 5, is_noted=False)
     assert not list(engine.scan(*mvcc.NOTES))
-    assert notes.lacks_floor()
+    assert notes.is_floor_unknown()
     notes.bound(20)
     assert len(read(engine, notes, 19)) == 5000
     assert read(engine, notes, 20) == []
     commit(engine, notes, [key_of(7)], 22)
     again = ChangeNotes(engine)
-    assert not again.lacks_floor()
+    assert not again.is_floor_unknown()
     assert len(read(engine, again, 21)) == 2
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.storage import mvcc
-from shardforge.storage.digest import Digester, Summary, summary_of_copy
+from shardforge.storage.digest import Digester, Summary, summarize_checkpoint
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -37,7 +37,7 @@ def test_blocks_give_the_digest_of_the_pairs(tmp_path: Path, history: str) -> No
     expected = summary_of(list(engine.scan(b"", b"\xff")))
     engine.checkpoint(tmp_path / "copy")
     engine.close()
-    assert summary_of_copy(tmp_path / "copy") == expected
+    assert summarize_checkpoint(tmp_path / "copy") == expected
 
 
 def test_the_borders_between_keys_and_values_count() -> None:

@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from shardforge.storage import mvcc
-from shardforge.storage.estimation import COUNTED_MAX, Owns, amount_of, cuts_of_span
+from shardforge.storage.estimation import COUNTED_MAX, Owns, amount_of, split_keys_of_span
 from shardforge.storage.memory import MemoryEngine
 
 ROWS = 30_000
@@ -60,7 +60,7 @@ def test_many_are_estimated(numbers: list[int], versions: int) -> None:
 @MANY
 def test_a_span_is_cut_into_equal_parts(numbers: list[int], versions: int) -> None:
     engine, _ = stored(list(numbers), versions)
-    cuts = cuts_of_span(engine, b"r2", b"r3", 3)
+    cuts = split_keys_of_span(engine, b"r2", b"r3", 3)
     edges = [b"r2", *cuts, b"r3"]
     sizes = [sum(1 for _ in engine.scan(b"v" + a, b"v" + b)) for a, b in pairwise(edges)]
     assert len(sizes) == 3

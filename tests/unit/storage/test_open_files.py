@@ -24,10 +24,10 @@ def test_all_shards_with_all_their_files_leave_room_for_clients() -> None:
 def test_the_first_shards_may_grow_large_and_leave_files_for_those_that_are_large_already() -> None:
     budget = budget_of(65_536, 100)
     pool = FilePool(budget.data_files, budget.pool)
-    taken = [pool.take_for_shard(0) for _ in range(100)]
+    taken = [pool.reserve_for_shard(0) for _ in range(100)]
     assert min(taken[:3]) > 2000
-    assert pool.take_for_shard(3000) + budget.data_files == 6000
-    assert pool.take_for_shard(100_000) > 5000
+    assert pool.reserve_for_shard(3000) + budget.data_files == 6000
+    assert pool.reserve_for_shard(100_000) > 5000
     assert pool.left == MIRROR_FILES
 
 

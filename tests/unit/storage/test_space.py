@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from shardforge.storage.files import OS_FILES
-from shardforge.storage.space import NAME, Disk, Pressure, full_mark, pressure_of, reserve_size
+from shardforge.storage.space import NAME, Disk, Pressure, full_threshold, pressure_of, reserve_size
 
 GB = 1 << 30
 TOTAL = 100 * GB
@@ -23,7 +23,7 @@ def test_the_marks_come_before_the_end_and_heed_what_is_still_to_be_written() ->
 
 
 def test_a_disk_at_the_mark_does_not_waver() -> None:
-    free = full_mark(TOTAL, 0)
+    free = full_threshold(TOTAL, 0)
     assert pressure_of(free, TOTAL, 0, Pressure.LOW) is Pressure.LOW
     assert pressure_of(free, TOTAL, 0, Pressure.FULL) is Pressure.FULL
 

@@ -170,7 +170,7 @@ async def test_remembered_deletions_come_in_pages(node: Node, store: Store, monk
     whole = (await store.history.page(wanted, b"", 1 << 20)).pairs
     for replica in node.host.live:  # as the collector does it
         engine = replica.machine.engine
-        deleted = {mvcc.key_of(key): mvcc.remembered_deletion(key, before) for key in reversed(versions(engine))}
+        deleted = {mvcc.key_of(key): mvcc.deletion_record_write(key, before) for key in reversed(versions(engine))}
         engine.write([(key, None) for key in versions(engine) if deleted[mvcc.key_of(key)]])
         engine.write(list(filter(None, deleted.values())))
     found, cursor = [], b"k"

@@ -10,10 +10,10 @@ from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.shards.shardmap import (
     ShardRow,
+    carry_sticky,
     descriptor_of,
     encode_row,
     existing,
-    kept_sticky,
     load_rows,
     row_of,
     shard_key,
@@ -42,8 +42,8 @@ def test_a_row_of_a_version_that_knew_no_sticky_shards_is_read() -> None:
 def test_a_sticky_row_stays_so_whatever_is_written_of_the_shard() -> None:
     sticky = msgspec.structs.replace(CHILD, sticky=True)
     settled = row_of(descriptor_of(CHILD))
-    assert kept_sticky(settled, sticky) == msgspec.structs.replace(settled, sticky=True)
-    assert kept_sticky(settled, CHILD) == kept_sticky(settled, None) == settled
+    assert carry_sticky(settled, sticky) == msgspec.structs.replace(settled, sticky=True)
+    assert carry_sticky(settled, CHILD) == carry_sticky(settled, None) == settled
 
 
 def test_a_child_is_there_once_its_parent_says_so() -> None:

@@ -12,7 +12,7 @@ from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
 from shardforge.node.stale_reads import StaleReads
 from shardforge.server.follower import LEVEL, READ_ONLY, level_for
-from shardforge.shard.leader.garbage import FOLLOWERS_US
+from shardforge.shard.leader.garbage import LOW_SPACE_RETENTION_US
 from shardforge.shard.state.application import Application
 from shardforge.shard.state.command import Clear, Collect
 from shardforge.sql.catalog import codec
@@ -247,7 +247,7 @@ def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
     followed(test)
 
 
-@pytest.mark.parametrize(("retention_sec", "kept_us"), [(600, FOLLOWERS_US), (2, 2_000_000)])
+@pytest.mark.parametrize(("retention_sec", "kept_us"), [(600, LOW_SPACE_RETENTION_US), (2, 2_000_000)])
 async def test_a_full_disk_keeps_what_followers_read(retention_sec: int, kept_us: int):
     storage = replace(MEMORY.storage, gc_retention_sec=retention_sec)
     async with running_node(replace(MEMORY, storage=storage)) as node:

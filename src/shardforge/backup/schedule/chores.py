@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final
 
-from shardforge.backup.schedule.rules import chore_pause, stall_seconds
+from shardforge.backup.schedule.rules import chore_backoff, stall_seconds
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.scheduler.waiting import Tasks
 
@@ -31,14 +31,14 @@ class Chore:
     still owns the backup destination.
     """
 
-    def __init__(self, name: str, owner: Tasks, tell: Tell, rest_seconds: float = 0.0) -> None:
+    def __init__(self, name: str, owner: Tasks, report: Tell, interval_seconds: float = 0.0) -> None:
         self.task: asyncio.Task[None] | None = None
         self.failing_since: float | None = None
         """The event loop time of the first consecutive failure, or None if the chore is healthy."""
         self._name = name
         self._owner = owner
-        self._tell = tell
-        self._rest_seconds = rest_seconds
+        self._tell = report
+        self._interval_seconds = interval_seconds
         self._now = asyncio.get_running_loop().time
         self._failures = 0
         self._due_at = -inf
@@ -50,7 +50,7 @@ class Chore:
             if not task.cancelled():
                 task.result()  # propagate a bug
         if self.task is None and self._now() >= self._due_at:
-            self._due_at = self._now() + self._rest_seconds
+            self._due_at = self._now() + self._interval_seconds
             self.task = self._owner.spawn(self._run(work), self._name)
 
     def cancel(self) -> None:
@@ -58,7 +58,7 @@ class Chore:
         if self.task is not None:
             self.task.cancel()
 
-    def start_over(self) -> None:
+    def reset_backoff(self) -> None:
         """Reset the backoff, because earlier failures must not delay new work."""
         self.failing_since, self._due_at = None, -inf
 
@@ -78,7 +78,7 @@ class Chore:
             await work()
         except DatabaseError as error:
             self._failures += 1
-            self._due_at = max(self._due_at, self._now() + chore_pause(self._failures))
+            self._due_at = max(self._due_at, self._now() + chore_backoff(self._failures))
             self.fails(error)
         else:
             self.works()
@@ -89,16 +89,16 @@ class Pace:
 
     def __init__(self) -> None:
         self._now = asyncio.get_running_loop().time
-        self._heard_at = self._now()
+        self._progress_at = self._now()
         self._read_bytes = 0
 
     def tell(self, done: int, _total: int) -> None:
         """Record progress."""
-        self._heard_at, self._read_bytes = self._now(), done
+        self._progress_at, self._read_bytes = self._now(), done
 
     def stall(self) -> StorageError | None:
         """Return an error if the attempt has made no progress for too long."""
         limit = stall_seconds(self._read_bytes)
-        if self._now() - self._heard_at <= limit:
+        if self._now() - self._progress_at <= limit:
             return None
         return StorageError(f"the backup has read no page and stored no file for {limit:.0f} s")

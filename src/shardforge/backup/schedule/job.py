@@ -84,8 +84,8 @@ log = logging.getLogger("shardforge.backup")
 
 async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
     """Open the archive in a folder or an object store."""
-    place = await StoredDestination.open(destination, create=create)
-    return await Archive.open(place, Path(key_file) if key_file else None, create=create)
+    store = await StoredDestination.open(destination, create=create)
+    return await Archive.open(store, Path(key_file) if key_file else None, create=create)
 
 
 async def back_up_now(instance: Instance) -> int:
@@ -116,13 +116,13 @@ class ScheduledBackups:
         self._record: Record | None = None
         """The current record. None until this controller has read it."""
         self._stored = Record()
-        self._left_places: set[str] = set()
+        self._former_destination_ids: set[str] = set()
         """The ids of former destinations whose protected timestamps have yet to be released."""
         self._series: Series | None = None
         self._task: asyncio.Task[None] | None = None
         self._opened_with = ("", "")
         """The destination and the key file of the series."""
-        self._wanted_us = 0
+        self._configured_us = 0
         """The time at which this controller first saw the current destination."""
         self._changed = Signal()
         store.membership.calls.answer(BACK_UP, self._on_back_up)
@@ -144,12 +144,12 @@ class ScheduledBackups:
         is_off = not self._config.destination and self._record == self._stored == Record()
         listeners.append(self._changed.send)
         try:
-            await self._changed.wait(None if is_off and not self._left_places else TICK_SECONDS)
+            await self._changed.wait(None if is_off and not self._former_destination_ids else TICK_SECONDS)
         finally:
             listeners.remove(self._changed.send)
 
     async def _end(self) -> None:
-        self._record, self._wanted_us = None, 0
+        self._record, self._configured_us = None, 0
         await self._stop()
 
     @property
@@ -160,13 +160,13 @@ class ScheduledBackups:
     def _terms(self) -> rules.Terms:
         return rules.Terms(self._config.every_seconds, self._config.keep_seconds, rules.OUTAGE_SECONDS)
 
-    def _obstacle(self) -> str:
+    def _disabled_reason(self) -> str:
         """Return the reason why no backups are scheduled, or an empty string if they are."""
         if not self._config.destination:
             return "backup.destination is not set"
         return "a standby makes no backups" if self._is_standby() else ""
 
-    def _lacks_destination(self) -> bool:
+    def _is_destination_missing(self) -> bool:
         """Whether this node has no destination, although an earlier controller's configuration had one.
 
         This is a misconfiguration, unless ALTER SYSTEM has turned the schedule off or the cluster is a standby.
@@ -225,19 +225,19 @@ class ScheduledBackups:
     async def _follow_configuration(self) -> None:
         if self._known().destination not in ("", self._config.destination):
             await read_settings(self._instance)  # a new controller may have missed the last change
-        config, is_wanted = self._config, not self._obstacle()
+        config, is_wanted = self._config, not self._disabled_reason()
         destination = config.destination if is_wanted else ""
         if self._task is not None and (self._task.done() or self._opened_with != (destination, config.key_file)):
             await self._stop()
-        if self._lacks_destination():
-            self._report_lack()
+        if self._is_destination_missing():
+            self._report_missing_destination()
             return
         if (record := self._known()).destination != destination:
-            self._left_places |= {record.place} - {""}
+            self._former_destination_ids |= {record.place} - {""}
             self._record = record = Record(destination)
-            self._wanted_us = 0
+            self._configured_us = 0
         if is_wanted:
-            self._wanted_us = self._wanted_us or self._now_us()
+            self._configured_us = self._configured_us or self._now_us()
             node = 0 if _DESTINATION in self._instance.live.altered else self._store.host.node
             self._record = replace(record, node=node)
         if self._series is not None:
@@ -253,7 +253,7 @@ class ScheduledBackups:
         if self._series is not None:  # pause after `demote`: the backup that it reported must stay the last one
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
 
-    def _report_lack(self) -> None:
+    def _report_missing_destination(self) -> None:
         """Report the missing setting like any other outage: alerts fire, and old versions are retained for a while."""
         record = self._known()
         if not record.failing_us or record.sqlstate != _MISCONFIGURED:
@@ -280,35 +280,35 @@ class ScheduledBackups:
 
     async def _release(self) -> None:
         """Release the protected timestamps that are no longer needed, or have become too costly."""
-        record, left = self._known(), self._left_places - {self._known().place}
+        record, former_ids = self._known(), self._former_destination_ids - {self._known().place}
         protected = self._store.protected_timestamps
-        ending: set[str] = set()
-        for place in sorted(left):
-            await protected.release(place)  # waits for any commit that the stopped series left in flight
-            ending.update(rules.unneeded(await protected.rows(), place))
+        to_release: set[str] = set()
+        for destination_id in sorted(former_ids):
+            await protected.release(destination_id)  # waits for any commit that the stopped series left in flight
+            to_release.update(rules.unneeded(await protected.rows(), destination_id))
         if record.place:
-            rows = protected.rows_here()
-            ending.update(rules.left_over(rows, record.place, record.newest))
+            rows = protected.local_rows()
+            to_release.update(rules.left_over(rows, record.place, record.newest))
             series = self._series
             is_stuck = record.failing_us and (series is None or not series.is_advancing)
             stuck = (self._now_us() - record.failing_us) / 1e6 if is_stuck else None
-            ending.update(self._too_dear(rows, stuck, beside=False))
+            to_release.update(self._costly_holds(rows, stuck, beside=False))
             full_stuck = None if series is None else series.full_stuck_seconds
-            ending.update(self._too_dear(rows, stuck if full_stuck is None else full_stuck, beside=True))
-        done = set(self._left_places)
-        for name in sorted(ending):
+            to_release.update(self._costly_holds(rows, stuck if full_stuck is None else full_stuck, beside=True))
+        done = set(self._former_destination_ids)
+        for name in sorted(to_release):
             await protected.release(name)
-        self._left_places -= done
+        self._former_destination_ids -= done
 
-    def _too_dear(self, rows: Rows, stuck_seconds: float | None, *, beside: bool) -> list[str]:
+    def _costly_holds(self, rows: Rows, stuck_seconds: float | None, *, beside: bool) -> list[str]:
         """Return the protected timestamps that retain too much while backups fail or a disk is low on space.
 
         With `beside`, those of the concurrent full backup are checked, and otherwise those of the periodic backups.
         """
-        keeping, oracle = rules.keeping_versions(rows, self._known().place, beside=beside), self._store.oracle
-        if not keeping:
+        hold_names, oracle = rules.version_holds(rows, self._known().place, beside=beside), self._store.oracle
+        if not hold_names:
             return []
-        kept, horizon = oracle.age_us(min(rows[name].timestamp for name in keeping)) / 1e6, oracle.horizon
+        kept, horizon = oracle.age_us(min(rows[name].timestamp for name in hold_names)) / 1e6, oracle.horizon
         if not rules.must_give_way(
             self._terms, kept, stuck_seconds, short=horizon.lacks_space, full=bool(horizon.full)
         ):
@@ -318,7 +318,7 @@ class ScheduledBackups:
             log.warning("abandoning the full backup that started %d s ago, because %s", kept, why)
         else:
             log.warning("discarding the recovery points of the last %d s, because %s", kept, why)
-        return keeping
+        return hold_names
 
     def _now_us(self) -> int:
         oracle = self._store.oracle
@@ -327,14 +327,14 @@ class ScheduledBackups:
     async def _on_back_up(self, _sender: int, _: None) -> int:
         if not self._store.controls:
             raise _not_ready()
-        if self._obstacle():
+        if self._disabled_reason():
             await read_settings(self._instance)  # the caller may have just changed a setting or the role
-        if obstacle := self._obstacle():
+        if obstacle := self._disabled_reason():
             raise QueryError(obstacle, "55000")
-        asked = await self._store.oracle.next()
+        requested_at = await self._store.oracle.next()
         while (series := self._series) is not None and self._opened_with[0] == self._config.destination:
             backup = await series.now()
-            if backup.until >= asked:  # else the attempt only finished an older, interrupted backup
+            if backup.until >= requested_at:  # else the attempt only finished an older, interrupted backup
                 return backup.time_us
         self._changed.send()
         raise _not_ready()
@@ -401,20 +401,20 @@ class ScheduledBackups:
         if not self._store.controls:
             return None
         try:
-            config, record, obstacle = self._config, self._known(), self._obstacle()
-            if self._lacks_destination():
+            config, record, obstacle = self._config, self._known(), self._disabled_reason()
+            if self._is_destination_missing():
                 config, obstacle = dataclasses.replace(config, destination=record.destination), ""
             role = ClusterRole.STANDBY if self._is_standby() else self._instance.live.role
-            places = backups_in(self._store.protected_timestamps.rows_here(), self._store.oracle.timeline)
+            destinations = backups_in(self._store.protected_timestamps.local_rows(), self._store.oracle.timeline)
         except DatabaseError:
             return None
         if obstacle or record.destination != config.destination:
             record = Record()
         last_us = max((last for _, last in record.spans), default=0)
         if obstacle:  # backups may still be made by commands
-            last_us = max((place.last_us for place in places), default=0)
+            last_us = max((destination.last_us for destination in destinations), default=0)
         elif role is ClusterRole.PRIMARY and record.destination and not record.failing_us:
-            record = self._judged(record, last_us)
+            record = self._with_health_checked(record, last_us)
         state = "off" if obstacle else "failing" if record.failing_us else "on"
         return {
             "state": state if role is ClusterRole.PRIMARY else role.value,
@@ -426,12 +426,12 @@ class ScheduledBackups:
             **described(record),
         }
 
-    def _judged(self, record: Record, last_us: int) -> Record:
+    def _with_health_checked(self, record: Record, last_us: int) -> Record:
         """Mark the record as failing unless a recent backup is restorable, whatever has stopped the series."""
         if CHAIN in record.neglected:
             return replace(record, failing_us=last_us or record.error_us)
         now_us, is_advancing = self._now_us(), self._series is not None and self._series.is_advancing
-        age = (now_us - (last_us or self._wanted_us or now_us)) / 1e6
+        age = (now_us - (last_us or self._configured_us or now_us)) / 1e6
         overdue = rules.overdue_seconds(self._terms, age, has_backup=bool(last_us), is_advancing=is_advancing)
         if not overdue:
             return record

@@ -26,7 +26,7 @@ CHORE_SECONDS_MAX: Final = 600.0
 """The bounds of the backoff after a chore has failed."""
 STALL_SECONDS: Final = 150.0
 """A backup has stalled if it reads no page for this time, plus the time to upload its file over the slowest link."""
-_SLOWEST_BYTES_A_SECOND: Final = 25_000
+_MIN_BYTES_PER_SECOND: Final = 25_000
 OUTAGE_SECONDS: Final = 3600.0
 """How long the controller's backups may fail without the loss of a recovery point."""
 GRACE_SECONDS: Final = 30.0
@@ -52,7 +52,7 @@ class Terms(NamedTuple):
         return 3 * self.every + self.outage
 
 
-def pause_after(terms: Terms, failures: int, *, is_lasting: bool = False) -> float:
+def next_attempt_delay(terms: Terms, failures: int, *, is_lasting: bool = False) -> float:
     """Return the delay before the next attempt, from the start of a successful one or the end of a failed one."""
     if not failures:
         return terms.every
@@ -74,17 +74,17 @@ def is_relisting_due(objects: int, unlisted_seconds: float) -> bool:
     return 0 < objects <= _ONE_LISTING_OBJECTS and unlisted_seconds >= _SMALL_RELIST_SECONDS
 
 
-def chore_pause(failures: int) -> float:
+def chore_backoff(failures: int) -> float:
     """Return a chore's backoff after consecutive failures. Each attempt may cost many requests."""
     return min(CHORE_SECONDS_MAX, CHORE_SECONDS_MIN * 2.0 ** min(failures - 1, 10))
 
 
 def stall_seconds(read_bytes: int) -> float:
     """Return how long a backup that has read `read_bytes` may be silent. An upload reports no progress."""
-    return STALL_SECONDS + min(read_bytes, FILE_BYTES) / _SLOWEST_BYTES_A_SECOND
+    return STALL_SECONDS + min(read_bytes, FILE_BYTES) / _MIN_BYTES_PER_SECOND
 
 
-def pruned_before(terms: Terms, newest_us: int, now_us: int) -> int:
+def prune_cutoff(terms: Terms, newest_us: int, now_us: int) -> int:
     """Return the time before which recovery points may be pruned.
 
     The retention period is counted back from the earlier of the newest backup's time and the current time, so a clock
@@ -104,14 +104,14 @@ def must_give_way(terms: Terms, kept_seconds: float, stuck_seconds: float | None
     return stuck_seconds is not None and stuck_seconds > terms.outage and kept_seconds > terms.held
 
 
-def keeping_versions(rows: Mapping[str, ProtectedTimestamp], place: str, *, beside: bool) -> list[str]:
+def version_holds(rows: Mapping[str, ProtectedTimestamp], place: str, *, beside: bool) -> list[str]:
     """Return the schedule's protected timestamps that retain versions. Commands manage their own.
 
     With `beside`, return those of a concurrent full backup instead. They are much older, and are released separately.
     """
-    own, full = scheduled_protection(place), beside_protection(place)
-    kept = (name for name, row in rows.items() if row.versions and (name == place or name.startswith(own)))
-    return [name for name in kept if name.startswith(full) == beside]
+    prefix, full_prefix = scheduled_protection(place), beside_protection(place)
+    retaining = (name for name, row in rows.items() if row.versions and (name == place or name.startswith(prefix)))
+    return [name for name in retaining if name.startswith(full_prefix) == beside]
 
 
 def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timestamp) -> list[str]:
@@ -119,17 +119,17 @@ def left_over(rows: Mapping[str, ProtectedTimestamp], place: str, newest: Timest
 
     A concurrent full backup counts as abandoned once the cluster knows of a later full backup.
     """
-    found = [name for name in keeping_versions(rows, place, beside=False) if rows[name].renewed < newest]
+    found = [name for name in version_holds(rows, place, beside=False) if rows[name].renewed < newest]
     if (full := rows.get(full_protection(place))) is not None:
-        found += [name for name in keeping_versions(rows, place, beside=True) if rows[name].timestamp < full.timestamp]
+        found += [name for name in version_holds(rows, place, beside=True) if rows[name].timestamp < full.timestamp]
     return [name for name in found if name != place]
 
 
-def unneeded(rows: Mapping[str, ProtectedTimestamp], place: str) -> list[str]:
+def unneeded(rows: Mapping[str, ProtectedTimestamp], destination_id: str) -> list[str]:
     """Return the protected timestamps to release when the schedule stops using a destination.
 
     The record of the newest backup is kept. Without it, the cluster would mistake its own backups at that destination
     for those of a copy of its disks.
     """
-    own = scheduled_protection(place)
-    return [name for name in rows if name in (place, full_protection(place)) or name.startswith(own)]
+    own = scheduled_protection(destination_id)
+    return [name for name in rows if name in (destination_id, full_protection(destination_id)) or name.startswith(own)]

@@ -24,7 +24,7 @@ from shardforge.backup.destination import NoDestinationError
 from shardforge.backup.layout import HEADER
 from shardforge.backup.ownership import ForeignDestinationError, is_owner
 from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
-from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, is_relisting_due, pause_after, pruned_before
+from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, is_relisting_due, next_attempt_delay, prune_cutoff
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
 from shardforge.scheduler.waiting import Signal, Tasks, cancel_all, spawn
 from shardforge.shard.timeline.timeline import Timeline
@@ -89,7 +89,7 @@ class Series:
         """
         self.is_advancing = False
         """Whether an attempt is running and making progress, and the destination responds."""
-        self._is_resting = False
+        self._is_paused = False
         self._terms = terms
         self._is_due = False
         self._cluster = cluster
@@ -110,7 +110,7 @@ class Series:
         self._pruning = Chore(PRUNING, self._tasks, listener.chore_ended, PRUNE_SECONDS)
         self._merging = Chore(MERGING, self._tasks, listener.chore_ended)
         self._chores = (self._full, self._pruning, self._merging)
-        self._wishes: list[_Wish] = []
+        self._requests: list[_Wish] = []
         self._changed = Signal()
 
     @property
@@ -128,7 +128,7 @@ class Series:
             self._is_due = True
             self._changed.send()
         if terms.keep != self._terms.keep:
-            self._pruning.start_over()
+            self._pruning.reset_backoff()
         self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
@@ -136,21 +136,21 @@ class Series:
 
         While it is paused, only on-demand backups run, because another cluster may soon own the destination.
         """
-        if is_resting != self._is_resting:
-            self._is_resting = is_resting
+        if is_resting != self._is_paused:
+            self._is_paused = is_resting
             for chore in self._chores if is_resting else ():
                 chore.cancel()
             self._changed.send()
 
     async def now(self) -> Backup:
         """Make `run` start an attempt as soon as possible, and return its backup. Raises the attempt's error."""
-        wish: _Wish = asyncio.get_running_loop().create_future()
-        self._wishes.append(wish)
+        request: _Wish = asyncio.get_running_loop().create_future()
+        self._requests.append(request)
         self._changed.send()
         try:
-            outcome = await wish
+            outcome = await request
         finally:
-            self._wishes.remove(wish)
+            self._requests.remove(request)
         if isinstance(outcome, DatabaseError):
             raise outcome
         return outcome
@@ -160,37 +160,37 @@ class Series:
         since, is_lasting = self._now() - age_seconds, False
         try:
             while True:
-                if self._is_resting and not self._waiting():
+                if self._is_paused and not self._waiting():
                     await self._changed.wait()
                     continue
-                left = since + pause_after(self._terms, self._failures, is_lasting=is_lasting) - self._now()
-                if left > 0 and not (self._is_due or self._waiting()) and await self._changed.wait(left):
+                remaining = since + next_attempt_delay(self._terms, self._failures, is_lasting=is_lasting) - self._now()
+                if remaining > 0 and not (self._is_due or self._waiting()) and await self._changed.wait(remaining):
                     continue
-                wishes, since, self._is_due = self._waiting(), self._now(), False
+                requests, since, self._is_due = self._waiting(), self._now(), False
                 try:
                     archive, backup, survey = await self._watched()
                 except DatabaseError as error:
                     self._failures += 1
                     since, is_lasting = self._now(), isinstance(error, ForeignDestinationError)
-                    self._listener.failed(error, pause_after(self._terms, self._failures, is_lasting=is_lasting))
-                    _answer(wishes, error)
-                    if isinstance(error, StorageError) and self._archive and self._terms.keep and not self._is_resting:
+                    self._listener.failed(error, next_attempt_delay(self._terms, self._failures, is_lasting=is_lasting))
+                    _answer(requests, error)
+                    if isinstance(error, StorageError) and self._archive and self._terms.keep and not self._is_paused:
                         self._pruning.begin(partial(self._make_room, self._archive))
                 else:
                     if self._failures:  # pruning may have failed for the same reason
-                        self._pruning.start_over()
+                        self._pruning.reset_backoff()
                     self._failures = 0
-                    self._listener.made(backup, _sound_spans(archive, survey))
-                    _answer(wishes, backup)
-                    self._tell_damage(archive, survey)
-                    if not self._is_resting:
-                        self._begin_chores(archive, backup)
+                    self._listener.made(backup, _intact_spans(archive, survey))
+                    _answer(requests, backup)
+                    self._report_corruption(archive, survey)
+                    if not self._is_paused:
+                        self._start_chores(archive, backup)
         finally:
-            _answer(self._wishes, ConsensusError("the backup was interrupted", hint="Try again in a moment."))
+            _answer(self._requests, ConsensusError("the backup was interrupted", hint="Try again in a moment."))
             await self._tasks.stop()
 
     def _waiting(self) -> list[_Wish]:
-        return [wish for wish in self._wishes if not wish.done()]
+        return [request for request in self._requests if not request.done()]
 
     # ---- one attempt -----------------------------------------------------------------------------
 
@@ -219,7 +219,7 @@ class Series:
             keep_seconds=self._terms.held,
             scheduled=self._scheduled,
             in_series=True,
-            on_full=self._full.start_over,
+            on_full=self._full.reset_backoff,
             progress=pace.tell,
         )
         return archive, backup, await archive.remembered()
@@ -234,19 +234,19 @@ class Series:
             self._archive = None
             self._is_open.clear()
             await cancel_all([self._key_watch, *(chore.task for chore in self._chores)])  # they use the old key
-        known = self._archive
-        if known is not None and not self._failures and await known.is_there():
-            return known
+        cached = self._archive
+        if cached is not None and not self._failures and await cached.is_there():
+            return cached
         try:
             archive = await self._open_archive()
         except NoDestinationError as error:
-            if known is not None and await known.revive():
-                return known
-            raise self._not_the_place(error.message) from error
+            if cached is not None and await cached.revive():
+                return cached
+            raise self._wrong_destination_error(error.message) from error
         if self._place not in ("", archive.header.place):
-            raise self._not_the_place("the destination holds different backups than before")
-        if known is not None and known.header == archive.header:
-            return known  # it has the manifests cached
+            raise self._wrong_destination_error("the destination holds different backups than before")
+        if cached is not None and cached.header == archive.header:
+            return cached  # it has the manifests cached
         self._archive, self._place = archive, archive.header.place
         self._is_open.set()
         self._listener.opened(self._place)
@@ -262,7 +262,7 @@ class Series:
                 self._is_due = True
                 self._changed.send()
 
-    def _not_the_place(self, message: str) -> QueryError:
+    def _wrong_destination_error(self, message: str) -> QueryError:
         anew = "RESET backup.destination and set it again" if self._scheduled else "start the command again"
         return QueryError(message, "58P01", hint=f"A mount may be missing. To start over at this destination, {anew}.")
 
@@ -292,11 +292,11 @@ class Series:
     def _report(self, error: DatabaseError) -> None:
         self.is_advancing = False
         self._listener.failed(error, None)
-        _answer(self._wishes, error)
+        _answer(self._requests, error)
 
     # ---- chores ----------------------------------------------------------------------------------
 
-    def _tell_damage(self, archive: Archive, survey: Survey) -> None:
+    def _report_corruption(self, archive: Archive, survey: Survey) -> None:
         """Report corruption when it is first found, and for as long as the newest backup depends on it."""
         new, self._unusable = sorted(survey.unusable.keys() - self._unusable), set(survey.unusable)
         if new:
@@ -305,29 +305,29 @@ class Series:
         errors = (archive.damaged[backup.folder] for backup in needed if backup.folder in archive.damaged)
         self._listener.chore_ended(CHAIN, next(errors, None))
 
-    def _begin_chores(self, archive: Archive, newest: Backup) -> None:
+    def _start_chores(self, archive: Archive, newest: Backup) -> None:
         """Start the chores. The newest backup has just proved that this cluster still owns the destination."""
         self._full.begin(partial(self._finish_full, archive, newest))
-        since = pruned_before(self._terms, newest.time_us, self._wall_us())
+        since = prune_cutoff(self._terms, newest.time_us, self._wall_us())
         self._pruning.begin(partial(self._prune, archive, since))
-        rest = merging.REST_IN_A_NODE if self._scheduled else 0.0
-        self._merging.begin(partial(merging.merge, archive, rest))  # a running merge picks up new backups too
+        sleep_factor = merging.NODE_SLEEP_FACTOR if self._scheduled else 0.0
+        self._merging.begin(partial(merging.merge, archive, sleep_factor))  # a running merge picks up new backups too
 
     async def _finish_full(self, archive: Archive, newest: Backup) -> None:
         pace = Pace()
-        making = spawn(
+        task = spawn(
             creation.finish_full(
                 self._cluster, archive, newest, scheduled=self._scheduled, progress=pace.tell, on_file=self._full.works
             )
         )
         try:
-            while not (await asyncio.wait({making}, timeout=PROBE_SECONDS))[0]:
+            while not (await asyncio.wait({task}, timeout=PROBE_SECONDS))[0]:
                 if (stall := pace.stall()) is not None:
                     self._full.fails(stall)
         finally:
-            await cancel_all([None if making.done() else making])
-        if (backup := making.result()) is not None:
-            self._listener.made(backup, _sound_spans(archive, await archive.remembered()))
+            await cancel_all([None if task.done() else task])
+        if (backup := task.result()) is not None:
+            self._listener.made(backup, _intact_spans(archive, await archive.remembered()))
 
     async def _make_room(self, archive: Archive) -> None:
         """Prune after a backup failed with any storage error, because stores have no common error for being full."""
@@ -337,14 +337,14 @@ class Series:
         await self._cluster.release(hold)
         if await is_owner(archive, backups, held):
             cluster_us = Timeline(held.timeline).time_of(held.timestamp)
-            await self._prune(archive, pruned_before(self._terms, cluster_us, self._wall_us()))
+            await self._prune(archive, prune_cutoff(self._terms, cluster_us, self._wall_us()))
 
     async def _prune(self, archive: Archive, since: int) -> None:
         if removed := await upkeep.prune(archive, since):
-            self._listener.pruned(removed, _sound_spans(archive, await archive.remembered()))
+            self._listener.pruned(removed, _intact_spans(archive, await archive.remembered()))
 
 
-def _sound_spans(archive: Archive, survey: Survey) -> Spans:
+def _intact_spans(archive: Archive, survey: Survey) -> Spans:
     """Return the time ranges that can be restored without a backup that is known to be corrupt."""
     damaged, lost = archive.damaged, set[str]()
     for backup in survey.usable:
@@ -359,7 +359,7 @@ def spans_of(backups: Sequence[Backup]) -> Spans:
     return tuple((timeline.time_of(first), timeline.time_of(last)) for first, last in moments(backups))
 
 
-def _answer(wishes: Sequence[_Wish], outcome: Backup | DatabaseError) -> None:
-    for wish in wishes:
-        if not wish.done():
-            wish.set_result(outcome)
+def _answer(requests: Sequence[_Wish], outcome: Backup | DatabaseError) -> None:
+    for request in requests:
+        if not request.done():
+            request.set_result(outcome)

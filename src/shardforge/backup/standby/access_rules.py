@@ -1,6 +1,6 @@
 """Copies the primary's stored login and audit rules to a standby, unless the standby has its own.
 
-A standby cluster applies the primary's backups in *steps*, and calls `take_rules` just before each step commits. The
+A standby cluster applies the primary's backups in *steps*, and calls `copy_rules` just before each step commits. The
 new rules are committed and reach every process first, so no row is ever visible under older rules.
 
 The metadata row `standby rules` holds the primary's values as of the last step. A setting counts as the standby's own
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
 _SINCE: Final = ClusterVersion.V0_7
-_TAKEN: Final = meta_key("standby", "rules")
+_RULES_KEY: Final = meta_key("standby", "rules")
 _PREFIXES: Final = ("security.", "pgaudit.", "monitoring.audit_")
 
 _decoder: Final = msgpack.Decoder(dict[str, str])
@@ -41,14 +41,14 @@ def rules_in(row: bytes | None) -> dict[str, str]:
     return {name: value for name, value in settings_in(row).items() if name.startswith(_PREFIXES)}
 
 
-async def are_unknown(coordinator: Coordinator) -> bool:
+async def needs_initial_rules(coordinator: Coordinator) -> bool:
     """Whether a step must read the primary's rules even if they have not changed. Raises DatabaseError."""
     return coordinator.cluster_version >= _SINCE and await _last_rules(coordinator) is None
 
 
 async def _last_rules(coordinator: Coordinator) -> dict[str, str] | None:
     """Return the primary's rules as of the last step, or None if none were copied yet. Raises DatabaseError."""
-    row = await coordinator.read_latest(_TAKEN)
+    row = await coordinator.read_latest(_RULES_KEY)
     return None if row is None else _decoder.decode(row)
 
 
@@ -60,7 +60,7 @@ def _merged(
     return {name: value for name, value in rules.items() if name not in configured} | own
 
 
-async def take_rules(
+async def copy_rules(
     instance: Instance, changed: dict[str, str] | None, check: Callable[[Transaction], Awaitable[object]]
 ) -> None:
     """Store the primary's rules, and wait until every process has them. Raises DatabaseError.
@@ -75,18 +75,18 @@ async def take_rules(
         return
     configured = [name for name in rules if name in SYSTEM_KEYS and value_of(config, name) != value_of(defaults, name)]
     stored = settings_in(await coordinator.read_latest(SETTINGS_KEY))
-    changes = _merged(stored, before or {}, rules, configured) != stored
+    has_changes = _merged(stored, before or {}, rules, configured) != stored
 
     async def write(transaction: Transaction) -> None:
-        _, row = await transaction.claim(_TAKEN)
+        _, row = await transaction.claim(_RULES_KEY)
         last = {} if row is None else _decoder.decode(row)
         await write_settings(transaction, lambda settings: _merged(settings, last, rules, configured))
         await check(transaction)
-        transaction.put(_TAKEN, msgpack.encode(rules))
+        transaction.put(_RULES_KEY, msgpack.encode(rules))
 
-    if changes or before != rules:
+    if has_changes or before != rules:
         await transact(coordinator, write)
-    if changes:
+    if has_changes:
         log.warning("the login and audit rules have changed to those of the primary")
-    if changes or changed is not None:  # an earlier attempt at this step may have failed after its commit
+    if has_changes or changed is not None:  # an earlier attempt at this step may have failed after its commit
         await announce_settings(instance)

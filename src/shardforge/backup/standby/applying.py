@@ -11,8 +11,9 @@ A *step* atomically advances the standby to a later timestamp of the primary, us
 A *comparison* checks every row against the backup. It is used when the changes alone cannot be trusted. The *purge* is
 the background deletion of dropped tables' rows. The code calls the ingestion of files before a step's commit *landing*.
 
-Each transaction first locks one key (`_TURN`), so the transactions of an old and a new controller never overlap, and
-rows need no locks. The record is locked last, because a promotion may be requested while a large step is being written.
+Each transaction first locks one key (`_MUTEX_KEY`), so the transactions of an old and a new controller never overlap,
+and rows need no locks. The record is locked last, because a promotion may be requested while a large step is being
+written.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import (
     LANDED,
     SPANS,
+    advance_transaction_ids,
     left_behind,
-    note_landed,
     plan_of,
     put_aside,
+    record_ingested_tables,
     tables_in,
-    take_numbers,
     take_oids,
     unreadable_tables,
     without_unfinished,
@@ -79,7 +80,7 @@ from shardforge.txn.store import Store
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
-_TURN: Final = meta_key("standby", "turn")
+_MUTEX_KEY: Final = meta_key("standby", "turn")
 _ROWS: Final = [(KEY_SPACE_START, META_START)]
 _SETTINGS: Final = (codec.SETTINGS_KEY, prefix_end(codec.SETTINGS_KEY))
 _DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX)), _SETTINGS])
@@ -103,7 +104,7 @@ class Applier:
         self._history = instance.store.history
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
-        self._landing = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
+        self._ingest = FileIngest(self._coordinator, instance.workers, instance.announce_rows)
 
     async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
         """Advance the standby from its record to the step's timestamp.
@@ -122,19 +123,19 @@ class Applier:
     async def _apply_changes(self, archive: Archive, record: Record, step: Step) -> None:
         changes = Changes(archive, step.backup, record.applied, step.at)
         definitions = await _gathered(changes.versions(_DEFINITIONS))
-        if codec.SETTINGS_KEY not in definitions and await access_rules.are_unknown(self._coordinator):
+        if codec.SETTINGS_KEY not in definitions and await access_rules.needs_initial_rules(self._coordinator):
             definitions |= await _settings_at(archive, step)
-        passed, rows = await _passed(changes, definitions), changes.versions(_ROWS)
-        if self._landing.is_worth_files(step.backup.size):
+        transient_tables, rows = await _transient_tables(changes, definitions), changes.versions(_ROWS)
+        if self._ingest.justifies_worker(step.backup.size):
             tables, read = await unreadable_tables(self._catalog, definitions)
             plan = plan_of(tables)
             keys = await run_preemptible(Keys, plan.tables, OidMap({}), read)
             # Else their rows fill less than a block, and need no files.
             if any(map(keys.key, await changes.sample(keys.spans))):
                 record = await self._begin_ahead(record, step, tables, definitions)
-                await self._land(changes, plan, keys, record)
-                rows = _not_landed(rows, keys)
-        await self._commit_step(record, step, rows, definitions, passed)
+                await self._ingest_rows(changes, plan, keys, record)
+                rows = _not_ingested(rows, keys)
+        await self._commit_step(record, step, rows, definitions, transient_tables)
 
     async def _apply_first(self, state: State, record: Record, step: Step) -> None:
         definitions = await _gathered(_as_versions(state, _DEFINITIONS))
@@ -142,14 +143,14 @@ class Applier:
         keys = await run_preemptible(Keys, plan.tables, OidMap({}))
         if record.stage is Stage.EMPTY:
             record = await self._begin_first(record, step, definitions)
-        await self._land(state, plan, keys, record)
+        await self._ingest_rows(state, plan, keys, record)
         rows = _as_versions(state, [(prefix, prefix_end(prefix)) for prefix in COMMIT_KEYS])
         await self._commit_step(record, step, rows, definitions, [])
 
     async def _compare(self, state: State, record: Record, step: Step) -> None:
         definitions = await _gathered(_as_versions(state, _DEFINITIONS))
         if record.stage in (Stage.LANDING, Stage.ABANDONED):
-            record = await self._end_landing(record)
+            record = await self._abandon_ingest(record)
         # The backup may still have a table that was dropped here, whose purge must finish first.
         await self._wait_for_purge()
         tables = await run_preemptible(lambda: list(tables_in(definitions)))
@@ -163,7 +164,7 @@ class Applier:
 
     async def _begin_first(self, before: Record, step: Step, definitions: Versions) -> Record:
         async def begin(transaction: Transaction) -> Record:
-            record = _unmoved(await locked_record(transaction), before).begin_landing(step.backup, step.at)
+            record = _require_unchanged(await locked_record(transaction), before).begin_landing(step.backup, step.at)
             await self._check_unused()
             await put_aside(transaction, definitions)
             await take_oids(transaction, definitions)
@@ -181,10 +182,10 @@ class Applier:
 
     async def _begin_ahead(self, before: Record, step: Step, tables: list[Table], definitions: Versions) -> Record:
         async def begin(transaction: Transaction) -> Record:
-            await transaction.claim(_TURN)
-            record = _unmoved(await locked_record(transaction), before)
+            await transaction.claim(_MUTEX_KEY)
+            record = _require_unchanged(await locked_record(transaction), before)
             if record.landing != step.at or record.stage is not Stage.LANDING:
-                await note_landed(transaction, tables)
+                await record_ingested_tables(transaction, tables)
                 await take_oids(transaction, definitions)
                 record = record.begin_landing(step.backup, step.at)
                 write_record(transaction, record)
@@ -195,12 +196,12 @@ class Applier:
         await self._history.is_applied(await self._coordinator.oracle.next())
         return record
 
-    async def _end_landing(self, before: Record) -> Record:
+    async def _abandon_ingest(self, before: Record) -> Record:
         """Abandon the ingestion and wait until no more files can arrive, because a comparison would miss late ones."""
 
         async def end(transaction: Transaction) -> Record:
-            await transaction.claim(_TURN)
-            record = _unmoved(await locked_record(transaction), before).abandon_landing()
+            await transaction.claim(_MUTEX_KEY)
+            record = _require_unchanged(await locked_record(transaction), before).abandon_landing()
             write_record(transaction, record)
             return record
 
@@ -208,22 +209,22 @@ class Applier:
         await self._history.is_applied(await self._coordinator.oracle.next())
         return record
 
-    async def _land(self, source: State | Changes, plan: Plan, keys: Keys, begun: Record) -> None:
+    async def _ingest_rows(self, source: State | Changes, plan: Plan, keys: Keys, begun: Record) -> None:
         async def check() -> None:
-            _unmoved(await read_record(self._coordinator), begun)
+            _require_unchanged(await read_record(self._coordinator), begun)
 
         async def note(transaction: Transaction) -> None:
-            record = _unmoved(await locked_record(transaction), begun)
+            record = _require_unchanged(await locked_record(transaction), begun)
             write_record(transaction, replace(record, position=max(record.position, position), error=""))
 
         try:
             async with aclosing(source.blocks(keys.spans, begun.position, BLOCKS_BYTES)) as pages:
                 async for page, last in pages:
-                    await self._landing.store(source.at, plan, keys, msgspec.msgpack.encode(page), check)
+                    await self._ingest.store(source.at, plan, keys, msgspec.msgpack.encode(page), check)
                     position = last
                     await transact(self._coordinator, note)
         finally:
-            self._landing.forget(source.at)
+            self._ingest.forget(source.at)
 
     # ---- transactions ----------------------------------------------------------------------------
 
@@ -239,9 +240,9 @@ class Applier:
             still(await locked_record(transaction))
 
         def still(record: Record | None) -> Record:
-            record = _unmoved(record, before)
+            record = _require_unchanged(record, before)
             if not is_still_wanted(step, before, record, self._instance.clock.wall_us()):
-                raise _overtaken()
+                raise _record_changed_error()
             return record
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
@@ -256,7 +257,7 @@ class Applier:
             named = definitions | {LANDED: None} if before.landing > before.applied else definitions
             changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=is_whole)
             await lock_changed(self._instance, owner, changes)
-            await access_rules.take_rules(self._instance, rules if has_rules else None, check)
+            await access_rules.copy_rules(self._instance, rules if has_rules else None, check)
             record = still(await locked_record(transaction)).advance(step.backup, step.at, step.time_us)
             if step.doubt is not None:
                 record = record.verify(self._instance.cluster_id, step.doubt.value)
@@ -270,16 +271,16 @@ class Applier:
 
         async def write(transaction: Transaction, owner: LockOwner) -> list[Change]:
             if await read_record(self._coordinator) != before:
-                raise _overtaken()
+                raise _record_changed_error()
             await self._catalog.catch_up()
             lacking = await left_behind(self._catalog)
             rows = await without_unfinished(self._catalog) | positions
             changes = await write_definitions(self._catalog, transaction, rows, [], is_whole=False)
             await lock_changed(self._instance, owner, changes)
             if await locked_record(transaction) != before:
-                raise _overtaken()
+                raise _record_changed_error()
             await end_record(transaction, replace(before, error=error, lacking=lacking))
-            await take_numbers(transaction)
+            await advance_transaction_ids(transaction)
             return changes
 
         await self._publish(write)
@@ -298,9 +299,9 @@ class Applier:
                 locks.release_all(owner)
 
         try:
-            await transaction.claim(_TURN)
+            await transaction.claim(_MUTEX_KEY)
             changes = await write(transaction, owner)
-        except Exception, asyncio.CancelledError:  # release the lock on `_TURN` even after a bug
+        except Exception, asyncio.CancelledError:  # release the lock on `_MUTEX_KEY` even after a bug
             locks.release_all(owner)
             await transaction.rollback()
             raise
@@ -308,14 +309,14 @@ class Applier:
         self._catalog.purge_wanted.set()
 
 
-def _overtaken() -> TransactionError:
+def _record_changed_error() -> TransactionError:
     return TransactionError("the standby's record has changed meanwhile", "40001")
 
 
-def _unmoved(record: Record | None, before: Record) -> Record:
+def _require_unchanged(record: Record | None, before: Record) -> Record:
     """Raise 40001 if another controller has applied a step, or an operator has selected other backups."""
     if record is None or _basis(record) != _basis(before):
-        raise _overtaken()
+        raise _record_changed_error()
     return record
 
 
@@ -324,7 +325,7 @@ def _basis(record: Record) -> tuple[object, ...]:
     return record.stage, record.applied, record.landing, record.witness, record.place, record.cluster, record.resync
 
 
-async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
+async def _transient_tables(changes: Changes, definitions: Versions) -> list[Table]:
     """Return the tables of the drop markers that were written during a step, if the step removes any marker.
 
     A drop marker is the row that schedules a table's data for deletion. It may have been created and removed within the
@@ -347,7 +348,7 @@ async def _settings_at(archive: Archive, step: Step) -> Versions:
         return {}
 
 
-async def _not_landed(rows: Parts, landed: Keys) -> Parts:
+async def _not_ingested(rows: Parts, landed: Keys) -> Parts:
     """Yield the changes that were not ingested as files. Files contain no deletions."""
     async with aclosing(rows) as parts:
         async for part in parts:

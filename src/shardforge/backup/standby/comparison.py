@@ -32,7 +32,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
     recovered shard may be ahead of the catalog.
     """
     keys = await run_preemptible(Keys, plan_of(tables).tables, OidMap({}))
-    going = await _going(catalog, tables)
+    going = await _dropped_index_keys(catalog, tables)
 
     def wanted(rows: Rows) -> dict[bytes, bytes]:
         return {key: row for key, row in each(rows) if keys.key(key) is not None or key.startswith(COMMIT_KEYS)}
@@ -42,7 +42,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
         return {key: row for key, row in each(found.items()) if row is not None or going.key(key) is None}
 
     start = KEY_SPACE_START
-    async with aclosing(_stretches(state)) as theirs:
+    async with aclosing(_row_batches(state)) as theirs:
         async for rows, end in theirs:
             new = await run_preemptible(wanted, rows)
             reader = catalog.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
@@ -56,7 +56,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
             start = end
 
 
-async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
+async def _row_batches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
     """Yield the rows in batches, each with the end of its span. Together the spans cover all keys."""
     async with aclosing(state.rows([(KEY_SPACE_START, META_START)])) as parts:
         async for rows in parts:
@@ -65,14 +65,14 @@ async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
     yield [], META_START
 
 
-async def _going(catalog: CatalogStore, staying: list[Table]) -> Keys:
-    """Return the keys of the standby's indexes that do not belong to any of the `staying` tables."""
+async def _dropped_index_keys(catalog: CatalogStore, surviving: list[Table]) -> Keys:
+    """Return the keys of the standby's indexes that do not belong to any of the `surviving` tables."""
     hidden, _ = await unreadable_tables(catalog, {})
     landed = await landed_row(catalog)
 
     def keys() -> Keys:
-        shown = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
-        named = frozenset((storage_number(table), index.number) for table in each(staying) for index in table.indexes)
-        return Keys(plan_of([*shown, *hidden, *tables_in({LANDED: landed})]).tables, OidMap({}), named)
+        visible = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
+        named = frozenset((storage_number(table), index.number) for table in each(surviving) for index in table.indexes)
+        return Keys(plan_of([*visible, *hidden, *tables_in({LANDED: landed})]).tables, OidMap({}), named)
 
     return await run_preemptible(keys)

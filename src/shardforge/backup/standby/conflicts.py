@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 GRACE_SECONDS: Final = 10.0
 """How long a step waits for readers. Meanwhile, new readers of its tables queue behind it."""
-_AGAIN_SECONDS: Final = 0.5
-_UNREAD: Final = ("version", "comment", "column_comments", "acl", "column_acls")
-"""The fields of any relation that can change without affecting readers. See also `_GROWING`."""
-_GROWING: Final = (
+_RETRY_SECONDS: Final = 0.5
+_HARMLESS_FIELDS: Final = ("version", "comment", "column_comments", "acl", "column_acls")
+"""The fields of any relation that can change without affecting readers. See also `_ADDITIVE_FIELDS`."""
+_ADDITIVE_FIELDS: Final = (
     *("indexes", "foreign_keys", "triggers", "partitions"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
 )
@@ -50,18 +50,18 @@ async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[C
     """
     catalog = instance.catalog
     oids: set[int] = set()
-    closed: list[str] = []
+    closed_databases: list[str] = []
     for change in changes:
         if change.kind == "relation":
-            inside = catalog.snapshot_of(change.database_id)
-            old = None if inside is None else inside.relations_by_id.get(change.id)
-            if old is not None and not is_borne(old, change.descriptor):
+            snapshot = catalog.snapshot_of(change.database_id)
+            old = None if snapshot is None else snapshot.relations_by_id.get(change.id)
+            if old is not None and not is_reader_compatible(old, change.descriptor):
                 oids.add(change.id)
         elif change.kind == "database":
-            inside = catalog.snapshot_of(change.id)
-            if inside is not None and (change.descriptor is None or change.descriptor.name != inside.database.name):
+            snapshot = catalog.snapshot_of(change.id)
+            if snapshot is not None and (change.descriptor is None or change.descriptor.name != snapshot.database.name):
                 oids.add(change.id)
-                closed.append(inside.database.name)
+                closed_databases.append(snapshot.database.name)
     if not oids:
         return
 
@@ -73,27 +73,27 @@ async def lock_changed(instance: Instance, owner: LockOwner, changes: Sequence[C
     try:
         await asyncio.wait({acquiring}, timeout=GRACE_SECONDS)
         while not acquiring.done():
-            await _end(instance, await run_preemptible(_holders, instance, oids))
-            await asyncio.wait({acquiring}, timeout=_AGAIN_SECONDS)
+            await _terminate_sessions(instance, await run_preemptible(_holders, instance, oids))
+            await asyncio.wait({acquiring}, timeout=_RETRY_SECONDS)
         acquiring.result()
     finally:
         await cancel_all([acquiring])
-    for name in closed:  # new logins wait for the lock
+    for name in closed_databases:  # new logins wait for the lock
         while users := await Backends(instance).users_of(name):
-            await _end(instance, users)
-            await instance.clock.sleep(_AGAIN_SECONDS)
+            await _terminate_sessions(instance, users)
+            await instance.clock.sleep(_RETRY_SECONDS)
 
 
-def is_borne(old: Descriptor, new: Descriptor | None) -> bool:
+def is_reader_compatible(old: Descriptor, new: Descriptor | None) -> bool:
     """Whether a reader can keep using a relation's old descriptor, as it can during the same DDL on a primary. PURE."""
     if isinstance(old, Table) and isinstance(new, Table):
-        if not (_parts(old) <= _parts(new) and all(index in _read_indexes(new) for index in _read_indexes(old))):
+        if not (_parts(old) <= _parts(new) and all(index in _public_indexes(new) for index in _public_indexes(old))):
             return False
-        new = replace(new, **{name: getattr(old, name) for name in _GROWING})
+        new = replace(new, **{name: getattr(old, name) for name in _ADDITIVE_FIELDS})
         new = replace(new, inheritance=old.inheritance) if _descent(old) == _descent(new) else new
     if new is None or type(new) is not type(old):
         return False
-    return replace(new, **{name: getattr(old, name) for name in _UNREAD if hasattr(old, name)}) == old
+    return replace(new, **{name: getattr(old, name) for name in _HARMLESS_FIELDS if hasattr(old, name)}) == old
 
 
 def _parts(table: Table) -> set[int]:
@@ -103,7 +103,7 @@ def _parts(table: Table) -> set[int]:
     return {*(part.oid for part in named), *table.partitions, *children}
 
 
-def _read_indexes(table: Table) -> list[Index]:
+def _public_indexes(table: Table) -> list[Index]:
     """Return the indexes that queries read, without their purely descriptive fields."""
     plain = (index for index in table.indexes if index.state == "public")
     return [replace(index, name="", comment=None, clustered=False, options=(), parent=0) for index in plain]
@@ -117,7 +117,7 @@ def _holders(instance: Instance, oids: Collection[int]) -> list[int]:
     return sorted({pid for pid, oid, _, granted in LockView(instance, 0).tables() if granted and oid in oids})
 
 
-async def _end(instance: Instance, process_ids: Iterable[int]) -> None:
+async def _terminate_sessions(instance: Instance, process_ids: Iterable[int]) -> None:
     backends = Backends(instance)
     for process_id in process_ids:
         if (identity := await backends.identify(process_id)) is not None:

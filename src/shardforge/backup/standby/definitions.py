@@ -96,13 +96,13 @@ async def unreadable_tables(catalog: CatalogStore, rows: Versions) -> tuple[list
 
 
 def _unreadable(catalog: CatalogStore, rows: Versions) -> tuple[list[Table], Places]:
-    shown = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
-    read = _places(shown, lambda index: index.state == "public")
-    tables = [table for table in each([*shown, *tables_in(rows)]) if not _places([table]) <= read]
+    visible = [table for database in catalog.databases() for table in catalog.current(database.name).tables()]
+    read = _places(visible, lambda index: index.state == "public")
+    tables = [table for table in each([*visible, *tables_in(rows)]) if not _places([table]) <= read]
     return tables, frozenset(_places(tables) & read)
 
 
-async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
+async def record_ingested_tables(transaction: Transaction, tables: list[Table]) -> None:
     """Record tables before their rows are ingested ahead of a step, so they are purged if no step creates them."""
     _, row = await transaction.claim(_ASIDE + LANDED)
     known = list(tables_in({LANDED: row}))
@@ -111,11 +111,11 @@ async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
 
 
 async def landed_row(catalog: CatalogStore) -> bytes | None:
-    """Return the row that `note_landed` wrote."""
+    """Return the row that `record_ingested_tables` wrote."""
     return await catalog.coordinator.read_latest(_ASIDE + LANDED)
 
 
-async def take_numbers(transaction: Transaction) -> None:
+async def advance_transaction_ids(transaction: Transaction) -> None:
     """Advance the transaction id counter past the primary's, in the transaction that promotes the standby."""
     counter = await transaction.coordinator.read_latest(_ASIDE + COUNTER_KEY)
     await continue_numbers(transaction, counter, is_promotion=True)
@@ -124,9 +124,9 @@ async def take_numbers(transaction: Transaction) -> None:
 async def left_behind(catalog: CatalogStore) -> tuple[str, ...]:
     """Describe the replication slots and subscriptions that are stored aside. A promoted cluster lacks them."""
     slot_rows, described = await stored_rows(catalog.coordinator, _ASIDE + slots.PREFIX, _ASIDE + codec.CATALOG_PREFIX)
-    lasting = (slot for _, row in slot_rows if not (slot := slots.decode_slot(row)).temporary)
+    permanent_slots = (slot for _, row in slot_rows if not (slot := slots.decode_slot(row)).temporary)
     objects = await run_preemptible(lambda: [codec.decode_row(row) for _, row in each(described)])
-    found = [("replication slot", slot.name, slot.database) for slot in lasting]
+    found = [("replication slot", slot.name, slot.database) for slot in permanent_slots]
     found += [("subscription", one.name, database) for database, one in objects if isinstance(one, Subscription)]
     databases = {database.id: database.name for database in catalog.databases()}
     return tuple(f'{kind} "{name}" in database "{databases[oid]}"' for kind, name, oid in found if oid in databases)
@@ -139,9 +139,9 @@ def plan_of(tables: Iterable[Table]) -> Plan:
 
 async def without_unfinished(catalog: CatalogStore) -> Versions:
     """Return the changes that remove what the primary left unfinished: all aside rows, and half-built indexes."""
-    aside, described = await stored_rows(catalog.coordinator, _ASIDE, codec.CATALOG_PREFIX)
+    aside, catalog_rows = await stored_rows(catalog.coordinator, _ASIDE, codec.CATALOG_PREFIX)
     changed: Versions = {key.removeprefix(_ASIDE): None for key, _ in aside}
-    return changed | await run_preemptible(_with_public_indexes, described)
+    return changed | await run_preemptible(_with_public_indexes, catalog_rows)
 
 
 def _with_public_indexes(rows: list[tuple[bytes, bytes]]) -> Versions:
@@ -194,7 +194,7 @@ class _Translation:
     """Translates the primary's changed rows into writes and catalog changes. Its methods are preemptible."""
 
     def __init__(
-        self, catalog: CatalogStore, aside: Mapping[bytes, bytes], passed: list[Table], *, is_whole: bool
+        self, catalog: CatalogStore, aside: Mapping[bytes, bytes], transient_tables: list[Table], *, is_whole: bool
     ) -> None:
         self.writes: Versions = {}
         self.removed: list[Change] = []
@@ -208,8 +208,8 @@ class _Translation:
         self._before = aside
         self._aside: Versions = dict(aside)
         self._names: Versions = {}
-        self._passed = passed
-        self._is_whole = is_whole
+        self._transient_tables = transient_tables
+        self._is_full_state = is_whole
         self._replaced: list[Table] = []
         """The tables as described by the old versions of the changed rows."""
 
@@ -220,11 +220,11 @@ class _Translation:
         described = {key: codec.decode_row(row) for key in each(stored) if (row := rows[key]) is not None}
         private = _private_oids([found for _, found in described.values()], self._aside)
         filled = {storage_number(table) for table in self._replaced}
-        self._replaced += self._passed
+        self._replaced += self._transient_tables
         for key, row in each(rows.items()):
             if key in stored:
                 database, found = described.get(key, (0, None))
-                shown = None if found is None else _shown(found, private)
+                shown = None if found is None else _without_private(found, private)
                 if found is not None and shown is None:
                     self._aside[key] = row
                 self._describe(key, stored[key], database, shown, filled)
@@ -236,20 +236,20 @@ class _Translation:
         self.writes |= {_ASIDE + key: row for key, row in self._aside.items() if row != self._before.get(key)}
 
     def _describe(self, key: bytes, row: bytes | None, database: int, new: Descriptor | None, filled: set[int]) -> None:
-        was_in, old = (0, None) if row is None else codec.decode_row(row)
+        old_database, old = (0, None) if row is None else codec.decode_row(row)
         if isinstance(old, Table) and isinstance(new, Table):
             new = replace(new, readable_from=old.readable_from)
         if old == new:
             return
-        is_other = self._is_whole and old is not None and new is not None and _may_be_other(old, new)
-        if isinstance(new, Table) and is_other:
+        must_recreate = self._is_full_state and old is not None and new is not None and _may_be_reused_oid(old, new)
+        if isinstance(new, Table) and must_recreate:
             self.ahead.append(storage_number(new))
             new = replace(new, readable_from={})
         elif isinstance(new, Table):
-            new = self._with_own_times(database, new, filled)
+            new = self._with_local_timestamps(database, new, filled)
         names = [] if new is None else names_of(database, new)
         if old is not None:
-            old_names = names_of(was_in, old)
+            old_names = names_of(old_database, old)
             for name in old_names:
                 self._names.setdefault(name, None)
             kind = KIND_OF[type(old)]
@@ -257,10 +257,10 @@ class _Translation:
             # support a swap without that.
             if (
                 new is None
-                or is_other
+                or must_recreate
                 or (old_names != names and kind not in ("relation", "database", "role", "schema"))
             ):
-                self.removed.append(Change(kind, was_in, old.id, None))
+                self.removed.append(Change(kind, old_database, old.id, None))
             if isinstance(old, Table):
                 self._replaced.append(old)
         version = self._catalog.coordinator.cluster_version
@@ -269,7 +269,7 @@ class _Translation:
             self._names.update(dict.fromkeys(names, codec.encode(new.id)))
             self.made.append(Change(KIND_OF[type(new)], database, new.id, new))
 
-    def _with_own_times(self, database: int, table: Table, filled: set[int]) -> Table:
+    def _with_local_timestamps(self, database: int, table: Table, filled: set[int]) -> Table:
         """Return the table with this cluster's timestamps instead of the primary's (rule R9)."""
         snapshot = self._catalog.snapshot_of(database)
         known = None if snapshot is None else snapshot.table_by_id(table.id)
@@ -287,26 +287,26 @@ class _Translation:
         for database in self._catalog.databases():
             relations = self._catalog.current(database.name).relations()
             living += [one for one in relations if isinstance(one, Table) and one.id not in changed]
-        named = _places(living)
+        referenced = _places(living)
         guards = {(storage_number(one), key.constraint_oid) for one in living for key in one.indexes if key.guarded}
-        guards |= named  # if the primary's history has diverged, a constraint's oid may be an index's number
+        guards |= referenced  # if the primary's history has diverged, a constraint's oid may be an index's number
         found = []
         for table in each(self._replaced):
-            if places := _places([table]) - named:
-                numbers = tuple(sorted(number for _, number in places))
-                found.append(codec.Dropped(_sparing(table, guards), numbers))
-                named |= places
+            if orphaned := _places([table]) - referenced:
+                numbers = tuple(sorted(number for _, number in orphaned))
+                found.append(codec.Dropped(_keeping_guard_keys(table, guards), numbers))
+                referenced |= orphaned
         return found
 
 
-def _may_be_other(old: Descriptor, new: Descriptor) -> bool:
+def _may_be_reused_oid(old: Descriptor, new: Descriptor) -> bool:
     """Whether to drop and recreate a changed object, because a diverged primary may have reused its oid."""
     if isinstance(old, Role):  # dropping a role terminates its sessions
         return old.name != new.name
     return not isinstance(old, Database | Schema)
 
 
-def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:
+def _keeping_guard_keys(table: Table, guards: set[tuple[int, int]]) -> Table:
     """Return the table to put into a drop marker, changed so that the purge does not delete the given guard keys.
 
     Guard keys are the keys that belong to a deferrable or exclusion constraint, under its oid. REINDEX replaces the
@@ -338,7 +338,7 @@ def _private_oids(changed: list[Descriptor], aside: Versions) -> set[int]:
     }
 
 
-def _shown(found: Descriptor, private: set[int]) -> Descriptor | None:
+def _without_private(found: Descriptor, private: set[int]) -> Descriptor | None:
     """Return an object without its links to private objects, or None if it is private or part of a private one."""
     if not private or isinstance(found, Database):
         return found

@@ -14,21 +14,21 @@ from shardforge.backup.standby.source import SILENCE_SECONDS, SourceError
 from shardforge.backup.state import UnreadableError
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, TransactionError
 
-PASSING_SECONDS: Final = 30.0
+TRANSIENT_SECONDS: Final = 30.0
 """A lost leader, a lost lock or a busy worker is reported only after this time, because a retry usually succeeds."""
 PAUSE_SECONDS_MAX: Final = 8
 DAMAGE_SECONDS: Final = 60.0
 """The interval at which a standby with no other step retries a corrupt backup. An operator may have repaired it."""
-_PATIENCE: Final = {"file": (4, 2 * SILENCE_SECONDS), "passing": (3, PASSING_SECONDS)}
+_TRANSIENT_LIMITS: Final = {"file": (4, 2 * SILENCE_SECONDS), "passing": (3, TRANSIENT_SECONDS)}
 """The number of attempts and seconds for which each kind of failure counts as transient.
 
 Time alone is not enough, because two failures may be far apart only because a step is long.
 """
-_OF_ONE_FILE: Final = ("XX001", "42501")
+_FILE_SQLSTATES: Final = ("XX001", "42501")
 _UNFITTING: Final = "08P01"
 
 
-def is_of_the_place(error: DatabaseError) -> bool:
+def is_source_error(error: DatabaseError) -> bool:
     """Whether the error means that the backups cannot be read. The standby's own cluster is then not at fault."""
     return isinstance(error, SourceError | UnreadableError) or error.sqlstate == _UNFITTING
 
@@ -40,7 +40,7 @@ def is_passing(error: DatabaseError) -> bool:
 
 
 def _kind_of(error: DatabaseError) -> str:
-    if is_of_the_place(error):
+    if is_source_error(error):
         return "file" if isinstance(error, UnreadableError) else "place"
     return "passing" if is_passing(error) else "own"
 
@@ -57,8 +57,8 @@ class Failures:
         kind = _kind_of(error)
         since_ns = self._since_ns.setdefault(kind, now_ns)
         self._counts[kind] = count = self._counts.get(kind, 0) + 1
-        least, seconds = _PATIENCE.get(kind, (2, SILENCE_SECONDS))
-        return count >= least and now_ns - since_ns >= seconds * 1e9
+        min_attempts, seconds = _TRANSIENT_LIMITS.get(kind, (2, SILENCE_SECONDS))
+        return count >= min_attempts and now_ns - since_ns >= seconds * 1e9
 
     @property
     def pause_seconds(self) -> int:
@@ -80,4 +80,4 @@ class Damage(NamedTuple):
 def is_damaged(backup: Backup, error: UnreadableError, names: Mapping[str, int]) -> bool:
     """Whether a read failed because of the backup itself, whose manifest still exists. `names` lists its folder."""
     lacks_file = any(names.get(f"{backup.id}/{file.name}") != file.size for file in backup.files)
-    return f"{backup.folder}/manifest" in names and (lacks_file or error.sqlstate in _OF_ONE_FILE)
+    return f"{backup.folder}/manifest" in names and (lacks_file or error.sqlstate in _FILE_SQLSTATES)

@@ -29,14 +29,14 @@ from shardforge.backup.standby.failures import (
     Damage,
     Failures,
     is_damaged,
-    is_of_the_place,
     is_passing,
+    is_source_error,
 )
 from shardforge.backup.standby.history import Doubt, own_doubt
 from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
-from shardforge.backup.standby.sequences import further_positions
-from shardforge.backup.standby.source import OpenFollowed, answer_of, watched
+from shardforge.backup.standby.sequences import advanced_positions
+from shardforge.backup.standby.source import OpenFollowed, await_source, watched
 from shardforge.backup.standby.status import Activity
 from shardforge.backup.standby.steps import Step, is_at_its_goal, is_still_wanted, next_step
 from shardforge.backup.state import Changes, UnreadableError, Versions, shown
@@ -70,7 +70,7 @@ class Follower:
         self._open = open_archive
         self._applier = Applier(instance, self._note_progress)
         self._opened: tuple[tuple[str, str], Archive] | None = None
-        self._is_doubted = False
+        self._must_reopen = False
         """Whether the destination has failed since it was opened. If so, it or the key file may have been replaced."""
         self._failures = Failures()
         self._orders: _Orders | None = None
@@ -80,7 +80,7 @@ class Follower:
 
         When it advances, the failures are forgotten.
         """
-        self._lost_place = ""
+        self._source_error = ""
         """The reason why `promote --now` proceeds without the destination. Empty if it does not."""
         self._damaged: dict[str, Damage] = {}
         """The corrupt backups that are skipped, keyed by folder. The next controller rediscovers them."""
@@ -111,7 +111,7 @@ class Follower:
         return Job("standby", Lifetime.CONTROLLER, self._round, self._pause, at_once=True, end=self._end)
 
     async def _round(self) -> None:
-        while self._seen_record() is not None and await self._advance():
+        while self._local_record() is not None and await self._advance():
             pass
 
     async def _end(self) -> None:
@@ -121,19 +121,19 @@ class Follower:
         """Wait for the next attempt. The backoff grows with each failure, but an operator's request cuts it short."""
         await self._instance.clock.sleep(LOOK_SECONDS)
         for _ in range(1, self._failures.pause_seconds):
-            record = self._seen_record()
+            record = self._local_record()
             if record is None or record.promoting or _orders(record) != self._orders:
                 return
             await self._instance.clock.sleep(LOOK_SECONDS)
 
-    def _seen_record(self) -> Record | None:
+    def _local_record(self) -> Record | None:
         """Read the record from this process's replica. This needs no timestamp, so it does not wake an idle cluster."""
         leader = self._coordinator.router.shard_of(RECORD_KEY).local
         rows = () if leader is None else leader.applied.newest_in(RECORD_KEY, prefix_end(RECORD_KEY))
         return next((record_in(row) for _, row in rows), None)
 
     def _forfeits(self) -> bool:
-        record = self._seen_record()
+        record = self._local_record()
         return record is not None and record.forfeits
 
     async def _advance(self) -> bool:
@@ -144,7 +144,7 @@ class Follower:
         if record is None:
             return False
         if _orders(record) != self._orders:
-            self._orders, self._failures, self._lost_place = _orders(record), Failures(), ""
+            self._orders, self._failures, self._source_error = _orders(record), Failures(), ""
             self._damaged = {}  # the operator may have repaired a backup
         if record.position != self._position:
             self._position, self._failures = record.position, Failures()
@@ -156,13 +156,13 @@ class Follower:
             log.exception("the follower has failed")
             await self._fail(record, internal_error(error))
         else:
-            self._failures, self._lost_place = Failures(), ""
+            self._failures, self._source_error = Failures(), ""
             return has_more
         return False
 
     async def _follow(self, record: Record) -> bool:
-        if self._lost_place:
-            await self._promote(record, {}, self._lost_place)
+        if self._source_error:
+            await self._promote(record, {}, self._source_error)
             return False
         archive = await self._archive(record)
         try:
@@ -215,13 +215,13 @@ class Follower:
             await self._take(archive, survey, record, step)
             self._doubt = None
         elif record.promoting:
-            await self._end_promotion(archive, survey, offer, record)
-        elif self._forget_damage():
+            await self._finish_promotion(archive, survey, offer, record)
+        elif self._retry_damaged():
             return True
         else:
             obstacle = self._obstacle(survey, offer, record)
-            await self._note_error(record, obstacle)
-            self._is_doubted = bool(obstacle) and not await archive.is_there()  # it may have been reinitialized
+            await self._record_error(record, obstacle)
+            self._must_reopen = bool(obstacle) and not await archive.is_there()  # it may have been reinitialized
         self._note_progress()
         return step is not None
 
@@ -234,7 +234,7 @@ class Follower:
             return found
         return f"no recovery point that the standby may use is fully readable. {RESYNC_HINT}"
 
-    async def _end_promotion(self, archive: Archive, survey: Survey, offer: Offer, record: Record) -> None:
+    async def _finish_promotion(self, archive: Archive, survey: Survey, offer: Offer, record: Record) -> None:
         """Promote a standby that has no steps left, unless that would lose more than the operator has accepted."""
         obstacle, doubt = self._obstacle(survey, offer, record), self._own_doubt(record)
         if not obstacle and (lost := survey.without_manifest(id_of(record.applied))):
@@ -246,12 +246,12 @@ class Follower:
             later = [one for one in offer.backups if one.until > record.applied]
             # Advance the sequences past the values in the backups that are not applied. Backups of a newer release are
             # skipped, as their definitions may be unreadable, but a corrupt backup is read as far as possible.
-            known = (one for one in later if one.folder in self._damaged or one.folder not in offer.refused)
-            changes = [Changes(archive, one, record.applied, one.until) for one in known]
-            positions = await further_positions(self._instance.catalog, changes, self._damaged)
+            readable_backups = (one for one in later if one.folder in self._damaged or one.folder not in offer.refused)
+            changes = [Changes(archive, one, record.applied, one.until) for one in readable_backups]
+            positions = await advanced_positions(self._instance.catalog, changes, self._damaged)
             await self._promote(record, positions, obstacle)
         else:
-            await self._give_up(record, obstacle or "there is no backup for that time")
+            await self._abort_promotion(record, obstacle or "there is no backup for that time")
 
     async def _take(self, archive: Archive, survey: Survey, record: Record, step: Step) -> None:
         """Apply a step, unless an operator requests something else in the meantime."""
@@ -260,7 +260,7 @@ class Follower:
         applying = spawn(self._applier.apply(archive, survey.usable, record, step))
         try:
             while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
-                seen = self._seen_record()
+                seen = self._local_record()
                 if seen is not None and not is_still_wanted(step, record, seen, clock.wall_us()):
                     log.info("stopped applying backup %s: a different recovery point was requested", step.backup.id)
                     return
@@ -273,7 +273,7 @@ class Follower:
         elif had_passwords and not record.applied:
             log.warning("the roles and passwords of the primary have replaced those of the standby")
 
-    def _forget_damage(self) -> bool:
+    def _retry_damaged(self) -> bool:
         """Allow the corrupt backups that are due for a retry to be read again, and return whether there are any."""
         now_ns = self._instance.clock.monotonic_ns()
         due = [folder for folder, damage in self._damaged.items() if damage.is_due(now_ns)]
@@ -284,29 +284,29 @@ class Follower:
     async def _archive(self, record: Record) -> Archive:
         """Return the followed archive. The same object is reused if possible, because it caches the manifests."""
         name = record.place, record.key_file
-        if self._opened is not None and await answer_of(self._opened[1].has_old_keys(), self._forfeits):
+        if self._opened is not None and await await_source(self._opened[1].has_old_keys(), self._forfeits):
             self._opened = None
-        if self._opened is None or self._opened[0] != name or self._is_doubted:
+        if self._opened is None or self._opened[0] != name or self._must_reopen:
             archive = await watched(self._open(*name), self._forfeits, self._note_progress)
             if self._opened is None or (self._opened[0], self._opened[1].header) != (name, archive.header):
                 self._opened, self._damaged = (name, archive), {}
-            self._is_doubted = False
+            self._must_reopen = False
         return self._opened[1]
 
     async def _fail(self, record: Record, error: DatabaseError) -> None:
         """Report an error. A persistent one aborts a promotion, but `--now` proceeds without the destination."""
-        lasts = self._failures.add(error, self._instance.clock.monotonic_ns())
-        self._is_doubted |= is_of_the_place(error)
-        if record.forfeits and lasts and is_of_the_place(error):
-            self._lost_place = error.message
-        elif record.promoting and lasts:
-            await self._give_up(record, error.message)
-        elif lasts or not is_passing(error):
-            await self._note_error(record, error.message)
+        is_persistent = self._failures.add(error, self._instance.clock.monotonic_ns())
+        self._must_reopen |= is_source_error(error)
+        if record.forfeits and is_persistent and is_source_error(error):
+            self._source_error = error.message
+        elif record.promoting and is_persistent:
+            await self._abort_promotion(record, error.message)
+        elif is_persistent or not is_passing(error):
+            await self._record_error(record, error.message)
         else:
             log.debug("the standby cannot advance for now: %s", error)
 
-    async def _give_up(self, record: Record, error: str) -> None:
+    async def _abort_promotion(self, record: Record, error: str) -> None:
         """Abort a promotion. The standby keeps following, so promotion can be requested again."""
         log.warning("the standby is not promoted: %s", error)
         await self._note(record, partial(replace, promoting=False, promote_to_us=0, promote_now=False, error=error))
@@ -322,7 +322,7 @@ class Follower:
         if error:
             log.warning("the destination may have later commits: %s", error)
 
-    async def _note_error(self, record: Record, error: str) -> None:
+    async def _record_error(self, record: Record, error: str) -> None:
         if error != record.error:
             if error:
                 log.warning("the standby cannot follow: %s", error)

@@ -44,21 +44,21 @@ def own_doubt(record: Record, cluster_id: str) -> Doubt | None:
     return Doubt.UPGRADED if record.applied and not record.promoting else None
 
 
-def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
+def followed_backups(backups: Sequence[Backup], record: Record) -> list[Backup]:
     """Return the backups that a standby may apply: those of its primary, and of the primary's successors."""
     if record.cluster or not backups:
-        return _line_of(backups, record.cluster)
+        return _lineage_backups(backups, record.cluster)
     if not record.applied:
-        return _line_of(backups, backups[-1].cluster)
+        return _lineage_backups(backups, backups[-1].cluster)
     # The standby has followed release 0.4.0. An upgraded primary continues its chain, whereas another cluster starts
     # with a full backup.
     first = next((backup for backup in backups if backup.cluster), None)
     if first is None or (first.full and first.since == first.until):
         return [backup for backup in backups if not backup.cluster]
-    return _line_of(backups, first.cluster)
+    return _lineage_backups(backups, first.cluster)
 
 
-def _line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
+def _lineage_backups(backups: Sequence[Backup], cluster: str) -> list[Backup]:
     """Return the backups of a cluster and its successors, and those of release 0.4.0, which have no cluster id."""
     return [backup for backup in backups if not cluster or not backup.cluster or descends(backup, cluster)]
 

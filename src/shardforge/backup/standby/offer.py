@@ -13,7 +13,7 @@ from typing import NamedTuple
 from shardforge import __version__
 from shardforge.backup.archive import Backup, Survey, id_of, timeline_of
 from shardforge.backup.header import FORMAT
-from shardforge.backup.standby.history import followed_line
+from shardforge.backup.standby.history import followed_backups
 from shardforge.backup.standby.record import Record
 from shardforge.backup.state import shown
 from shardforge.ids import Timestamp
@@ -57,16 +57,16 @@ def readable(survey: Survey) -> list[Backup]:
 
 def offer_of(survey: Survey, record: Record, damaged: Mapping[str, str]) -> Offer:
     """Compute the offer. `damaged` holds the read errors of corrupt backups, keyed by folder."""
-    line = followed_line(readable(survey), record)
+    backups = followed_backups(readable(survey), record)
     too_new = {
         backup.folder: f"it was made by release {backup.version}, so upgrade this standby, which runs {__version__}"
-        for backup in line
-        if backup.format > FORMAT or _series(backup.version) > _series(__version__)
+        for backup in backups
+        if backup.format > FORMAT or _major_minor(backup.version) > _major_minor(__version__)
     }
-    return Offer(line, {**damaged, **too_new})
+    return Offer(backups, {**damaged, **too_new})
 
 
-def _series(release: str) -> list[int]:
+def _major_minor(release: str) -> list[int]:
     """Return the major and minor version. Only a release that raises one of them introduces new storage formats."""
     return [int(number) for number in re.findall(r"\d+", release)[:2]]
 
@@ -76,20 +76,20 @@ def hindrance(survey: Survey, offer: Offer, record: Record, *, can_advance: bool
 
     `can_advance` is whether the standby could apply a backup now if it had no configured delay.
     """
-    line = offer.backups
-    newest = max(line[-1].until if line else record.applied, record.applied)
+    backups = offer.backups
+    newest = max(backups[-1].until if backups else record.applied, record.applied)
     if fault := _fault(survey, offer, newest if can_advance else record.applied, newest):
         return fault
     if survey.usable and survey.usable[-1].until > newest:
         return f"another cluster, {survey.usable[-1].cluster}, has taken over the destination. {RESYNC_HINT}"
-    if record.applied and not line:  # an unmounted folder looks like an empty one
+    if record.applied and not backups:  # an unmounted folder looks like an empty one
         return "the destination no longer has any backups"
-    if line and line[-1].until < (seen := max(record.newest, record.applied)):
+    if backups and backups[-1].until < (seen := max(record.newest, record.applied)):
         return f"backup {id_of(seen)} is missing or corrupt, and the destination has no later one"
-    if record.promoting and record.promote_to_us > (line[-1].time_us if line else record.applied_us):
+    if record.promoting and record.promote_to_us > (backups[-1].time_us if backups else record.applied_us):
         return f"the destination has no backup up to {shown(record.promote_to_us)}"  # another node may see more
-    if line and not record.applied and not record.promoting:
-        first_us = min(timeline_of([backup]).time_of(backup.first) for backup in line)
+    if backups and not record.applied and not record.promoting:
+        first_us = min(timeline_of([backup]).time_of(backup.first) for backup in backups)
         return f"no backup is as old as the delay yet: the first recovery point is {shown(first_us)}"
     return ""
 

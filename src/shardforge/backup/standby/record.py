@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 RECORD_KEY: Final = meta_key("standby", "record")
 PROMOTED_KEY: Final = meta_key("standby", "promoted")
-_LOOK_SECONDS: Final = 0.1
+_POLL_SECONDS: Final = 0.1
 _ABANDONED: Final = b"mixed"
 """The `position` that encodes `Stage.ABANDONED`, in the form that release 0.5.0 reads."""
 
@@ -133,7 +133,7 @@ class Record(msgspec.Struct, frozen=True):
         return replace(compared, verified_as=cluster_id, resync=False, purging=True)
 
 
-CALLED_OFF: Final = Record("")
+DEMOTION_UNDONE: Final = Record("")
 """The placeholder that is stored as the last record when `promote` undoes a demotion.
 
 Such a promotion only re-enables writes. The placeholder makes it idempotent.
@@ -235,8 +235,8 @@ async def ask_promotion(coordinator: Coordinator, to_us: int = 0, *, now: bool =
                 " leave out --to. To go back to an earlier state, restore the backups into another cluster."
             )
             raise QueryError(message, "22023", hint=hint)
-        wanted_us = record.applied_us if now else to_us
-        write_record(transaction, replace(record, promoting=True, promote_to_us=wanted_us, promote_now=now, error=""))
+        target_us = record.applied_us if now else to_us
+        write_record(transaction, replace(record, promoting=True, promote_to_us=target_us, promote_now=now, error=""))
 
     await transact(coordinator, ask)
 
@@ -255,7 +255,7 @@ async def wait_for_promotion(instance: Instance) -> Record:
                 hint += f" With --now it accepts writes immediately, with the commits up to {shown(record.applied_us)}."
             reason = record.error or "the promotion was aborted"
             raise QueryError(f"the standby is not promoted: {reason}", "55000", hint=hint)
-        await instance.clock.sleep(_LOOK_SECONDS)
+        await instance.clock.sleep(_POLL_SECONDS)
     last = await patient(lambda: read_promoted(coordinator))
     if last is None:
         raise QueryError("this cluster is not a standby", "55000")

@@ -24,7 +24,7 @@ from shardforge.backup.schedule.record import iso
 from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.standby import record as records
 from shardforge.backup.standby.definitions import left_behind
-from shardforge.backup.standby.history import descends, followed_line
+from shardforge.backup.standby.history import descends, followed_backups
 from shardforge.backup.standby.offer import RESYNC_HINT, readable
 from shardforge.backup.standby.source import OpenFollowed, watched
 from shardforge.config import values
@@ -36,7 +36,7 @@ from shardforge.txn.coordinator import Transaction
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
-_AGAIN_SECONDS: Final = 0.2
+_RETRY_SECONDS: Final = 0.2
 _AHEAD_MAX_US: Final = 15_000_000
 """The longest time that a take-over waits for this cluster's timestamps to pass those of the other cluster."""
 _NO_BACKUP: Final = "To stop the writes without a last backup, add --no-backup."
@@ -47,10 +47,10 @@ _BY_HAND: Final = "To take it over anyway, make one backup with `shardforge back
 class Roles:
     """The commands of `shardforge standby`. They work in any process, and raise DatabaseError."""
 
-    def __init__(self, instance: Instance, open_place: OpenFollowed) -> None:
+    def __init__(self, instance: Instance, open_archive: OpenFollowed) -> None:
         self._instance = instance
         self._coordinator = instance.store.coordinator
-        self._open = open_place
+        self._open = open_archive
 
     # ---- follow ----------------------------------------------------------------------------------
 
@@ -64,7 +64,7 @@ class Roles:
         archive = await self._open(place, key_file)
         resync_with = await self._newest_for_resync(archive) if resync else None
         if not resync:
-            await self._check_move(archive, place)
+            await self._check_destination_change(archive, place)
 
         async def stop_writes(transaction: Transaction, role: ClusterRole) -> ClusterRole:
             nonlocal before
@@ -88,10 +88,10 @@ class Roles:
             raise QueryError("no backup at that destination can be restored", "55000")
         return backups[-1]
 
-    async def _check_move(self, archive: Archive, place: str) -> None:
+    async def _check_destination_change(self, archive: Archive, destination: str) -> None:
         """Raise 55000 if a standby that has rows would switch to a destination that is not its primary's."""
         record = await records.read_record(self._coordinator)
-        if record is None or record.place == place or record.stage is records.Stage.EMPTY:
+        if record is None or record.place == destination or record.stage is records.Stage.EMPTY:
             return
         backups = await archive.backups()
         if not record.cluster or (backups and not descends(backups[-1], record.cluster)):
@@ -120,21 +120,21 @@ class Roles:
         """
         if (record := await records.read_record(self._coordinator)) is not None:
             if to_us > record.applied_us:
-                await self._check_moment(record, to_us)
+                await self._check_target_time(record, to_us)
             await records.ask_promotion(self._coordinator, to_us, now=now)
             last: records.Record | None = await records.wait_for_promotion(self._instance)
         else:
             last = await records.read_promoted(self._coordinator)
-        if last is None or last == records.CALLED_OFF:
+        if last is None or last == records.DEMOTION_UNDONE:
             await self._call_off(to_us, is_repeated=last is not None, force=force)
             return 0, ""
         if to_us and to_us not in (last.applied_us, last.promote_to_us):
             message = f"another promotion has ended the standby at {iso(last.applied_us)}"
             raise QueryError(message, "22023", hint="To continue from there, leave out --to.")
         await self._leave_standby(ClusterRole.PRIMARY)
-        self._check_still(ClusterRole.PRIMARY)
-        is_short = (now or last.promote_now) and last.newest_us > last.applied_us
-        return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_short else "")
+        self._check_role_is(ClusterRole.PRIMARY)
+        is_behind = (now or last.promote_now) and last.newest_us > last.applied_us
+        return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_behind else "")
 
     async def lacking(self) -> list[str]:
         """Describe the former primary's replication slots and subscriptions, which a promotion does not carry over."""
@@ -143,13 +143,13 @@ class Roles:
         last = await records.read_promoted(self._coordinator)
         return [] if last is None else list(last.lacking)
 
-    async def _check_moment(self, record: records.Record, to_us: int) -> None:
+    async def _check_target_time(self, record: records.Record, to_us: int) -> None:
         """Raise 22023 unless the backups cover the target time of a promotion.
 
         Without this check, a delayed standby would apply backups ahead of its delay for a promotion that then fails.
         """
         archive = await self._open(record.place, record.key_file)
-        spans = spans_of(followed_line(readable(await archive.survey()), record))
+        spans = spans_of(followed_backups(readable(await archive.survey()), record))
         if not any(first <= to_us <= last for first, last in spans):
             earlier = max((last for _, last in spans if last < to_us), default=0)
             hint = f"The last one before it is {iso(earlier)}." if earlier else ""
@@ -169,11 +169,11 @@ class Roles:
         async def allow_writes(transaction: Transaction, role: ClusterRole) -> ClusterRole:
             if role is not seen or await records.locked_record(transaction) is not None:
                 return role
-            await records.write_promoted(transaction, records.CALLED_OFF)
+            await records.write_promoted(transaction, records.DEMOTION_UNDONE)
             return ClusterRole.PRIMARY
 
         await change_role(self._instance, allow_writes)
-        self._check_still(ClusterRole.PRIMARY)
+        self._check_role_is(ClusterRole.PRIMARY)
 
     async def _check_not_replaced(self) -> None:
         """Raise unless the cluster still owns its destination, which is its only way to detect a promoted standby."""
@@ -198,7 +198,7 @@ class Roles:
         owner = await ownership.owner_of(archive)
         return "" if owner == self._instance.cluster_id else owner
 
-    def _check_still(self, role: ClusterRole) -> None:
+    def _check_role_is(self, role: ClusterRole) -> None:
         if (found := self._instance.live.role) is not role:
             raise QueryError(f'another command has given the cluster the role "{found.value}" meanwhile', "55000")
 
@@ -212,13 +212,13 @@ class Roles:
         """
         instance, oracle = self._instance, self._coordinator.oracle
         last = await records.read_promoted(self._coordinator)
-        if last is None or last == records.CALLED_OFF or instance.live.role is not ClusterRole.PRIMARY:
+        if last is None or last == records.DEMOTION_UNDONE or instance.live.role is not ClusterRole.PRIMARY:
             raise QueryError("only a standby that was promoted can take over a destination", "55000", hint=_BY_HAND)
         archive = await self._open(last.place, last.key_file)
         backups = await archive.backups()
         while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
-            await instance.clock.sleep(_AGAIN_SECONDS)
-        followed = [last.cluster] if last.cluster else [backup.cluster for backup in followed_line(backups, last)]
+            await instance.clock.sleep(_RETRY_SECONDS)
+        followed = [last.cluster] if last.cluster else [backup.cluster for backup in followed_backups(backups, last)]
         # Claim first, because the settings start the schedule, which fails on another cluster's destination.
         await ownership.inherit(archive, backups, instance.cluster_id, await oracle.next(), followed)
         chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}
@@ -234,8 +234,8 @@ class Roles:
         Raises 55000 for a standby or a cluster without its own destination, and any error of the backup.
         """
         if self._instance.live.role is ClusterRole.STANDBY:
-            raise _is_standby()
-        successor = await self._look_before_demotion() if back_up else ""
+            raise _standby_demotion_error()
+        successor = await self._check_before_demotion() if back_up else ""
         await change_role(self._instance, _demoted)
         if successor:
             message = (
@@ -244,16 +244,16 @@ class Roles:
             hint = "That cluster has replaced this one. Leave this one demoted, and save what you need of its rows."
             raise QueryError(message, "55000", hint=hint)
         try:
-            moment_us = await back_up_now(self._instance) if back_up else 0
+            backup_us = await back_up_now(self._instance) if back_up else 0
         except DatabaseError as error:
             error.hint = (
                 "The writes are stopped. Demote the cluster again, or undo the demotion with `standby promote`."
             )
             raise
-        self._check_still(ClusterRole.DEMOTED)
-        return moment_us
+        self._check_role_is(ClusterRole.DEMOTED)
+        return backup_us
 
-    async def _look_before_demotion(self) -> str:
+    async def _check_before_demotion(self) -> str:
         """Return the id of another cluster that owns the destination, or "". Raises if it is unset or unreachable.
 
         This runs before the demotion, because a planned switchover that cannot succeed must not stop the writes.
@@ -271,14 +271,14 @@ class Roles:
             raise
 
 
-def _check_paths(place: str, key_file: str) -> None:
+def _check_paths(destination: str, key_file: str) -> None:
     """Raise 22023 for values that a take-over could not set as `backup.destination` and `backup.key_file`."""
     try:
         values.absolute_path(key_file)
-        are_right = bool(values.destination(place))
+        are_valid = bool(values.destination(destination))
     except ValueError:
-        are_right = False
-    if not are_right:
+        are_valid = False
+    if not are_valid:
         hint = "Credentials come from the environment of the nodes."
         raise QueryError('expected absolute paths, or a destination like "s3://bucket/folder"', "22023", hint=hint)
 
@@ -289,10 +289,10 @@ async def _standby_while_recorded(transaction: Transaction, role: ClusterRole) -
 
 async def _demoted(transaction: Transaction, role: ClusterRole) -> ClusterRole:
     if role is ClusterRole.STANDBY or await records.locked_record(transaction) is not None:
-        raise _is_standby()
+        raise _standby_demotion_error()
     await records.write_promoted(transaction, None)  # this revokes the right to take over a destination
     return ClusterRole.DEMOTED
 
 
-def _is_standby() -> QueryError:
+def _standby_demotion_error() -> QueryError:
     return QueryError("this cluster is a standby, and cannot be demoted", "55000")

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.stored_rows import stored_rows
 log = logging.getLogger("shardforge.standby")
 
 
-async def further_positions(catalog: CatalogStore, later: Iterable[Changes], damaged: Collection[str]) -> Versions:
+async def advanced_positions(catalog: CatalogStore, later: Iterable[Changes], damaged: Collection[str]) -> Versions:
     """Return the rows that advance this cluster's sequences past every position in the `later` backups.
 
     The backups must be in order. Those whose folder is in `damaged` are read as far as possible.

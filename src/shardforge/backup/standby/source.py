@@ -27,63 +27,63 @@ class SourceError(StorageError):
     """The backups cannot be read, or do not continue. The standby's own cluster is not at fault."""
 
 
-async def open_source(place: str, key_file: str) -> Archive:
+async def open_source(destination: str, key_file: str) -> Archive:
     """Open the archive in a folder or an object store."""
-    return await Archive.open(await StoredDestination.open(place), Path(key_file) if key_file else None)
+    return await Archive.open(await StoredDestination.open(destination), Path(key_file) if key_file else None)
 
 
 async def watched(
-    opening: Awaitable[Archive], is_hurried: Callable[[], bool], on_rows: Callable[[], None] = lambda: None
+    opening: Awaitable[Archive], may_time_out: Callable[[], bool], on_rows: Callable[[], None] = lambda: None
 ) -> Archive:
-    """Wrap an archive as read-only. Its I/O raises SourceError, and times out while `is_hurried` returns true.
+    """Wrap an archive as read-only. Its I/O raises SourceError, and times out while `may_time_out` returns true.
 
     `on_rows` is called whenever part of a backup file has been read.
     """
-    archive = await answer_of(opening, is_hurried)
+    archive = await await_source(opening, may_time_out)
     return Archive(
-        _Watched(archive.place, is_hurried, on_rows), archive.header, archive.codec, archive.run, archive.token
+        _Watched(archive.place, may_time_out, on_rows), archive.header, archive.codec, archive.run, archive.token
     )
 
 
 class _Watched:
     """The read-only `Destination` wrapper that `watched` uses."""
 
-    def __init__(self, place: Destination, is_hurried: Callable[[], bool], on_rows: Callable[[], None]) -> None:
+    def __init__(self, destination: Destination, may_time_out: Callable[[], bool], on_rows: Callable[[], None]) -> None:
         self._on_rows = on_rows
-        self._place = place
-        self._is_hurried = is_hurried
+        self._place = destination
+        self._may_time_out = may_time_out
 
     async def get(self, name: str) -> bytes | None:
-        return await answer_of(self._place.get(name), self._is_hurried)
+        return await await_source(self._place.get(name), self._may_time_out)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        data = await answer_of(self._place.part(name, start, length), self._is_hurried)
+        data = await await_source(self._place.part(name, start, length), self._may_time_out)
         self._on_rows()
         return data
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        return await answer_of(self._place.names(prefix, start), self._is_hurried)
+        return await await_source(self._place.names(prefix, start), self._may_time_out)
 
     async def put(self, name: str, data: bytes) -> None:
-        raise _only_read()
+        raise _read_only_error()
 
     async def put_new(self, name: str, data: bytes) -> None:
-        raise _only_read()
+        raise _read_only_error()
 
     async def delete(self, names: Iterable[str]) -> None:
-        raise _only_read()
+        raise _read_only_error()
 
 
-def _only_read() -> DatabaseError:
+def _read_only_error() -> DatabaseError:
     return unsupported("changing the destination that a standby follows")
 
 
-async def answer_of[T](call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
-    """Await a call that may hang. Raises SourceError if it fails, or times out while `is_hurried` returns true."""
+async def await_source[T](call: Awaitable[T], may_time_out: Callable[[], bool]) -> T:
+    """Await a call that may hang. Raises SourceError if it fails, or times out while `may_time_out` returns true."""
     task = spawn(call)
     try:
         while not (await asyncio.wait({task}, timeout=SILENCE_SECONDS))[0]:
-            if is_hurried():
+            if may_time_out():
                 raise StorageError("the backup destination does not respond")
         return task.result()
     except DatabaseError as error:

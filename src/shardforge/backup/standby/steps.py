@@ -19,12 +19,12 @@ from shardforge.backup.archive import Backup
 from shardforge.backup.standby.history import Doubt, continues, doubt_about
 from shardforge.backup.standby.offer import Offer
 from shardforge.backup.standby.record import Record, Stage
-from shardforge.backup.state import tells_changes
+from shardforge.backup.state import has_changes_since
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 
-_PART_US_MIN: Final = 10_000_000
-_PARTS_A_DELAY: Final = 60
+_STEP_US_MIN: Final = 10_000_000
+_STEPS_PER_DELAY: Final = 60
 """A delayed standby rereads a backup for each step within it, so these constants set a minimum step length."""
 
 
@@ -59,25 +59,25 @@ def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = N
     limit_us, with_state = limit_of(record, now_us), offer.with_state()
     allowed = [Step(one, _last_moment(one, limit_us)) for one in offer.backups if one.folder not in offer.refused]
     states = [step for step in allowed if step.backup.folder in with_state]
-    if doubt is not None and ((step := _verification(states, record, doubt)) is not None or doubt.is_break):
+    if doubt is not None and ((step := _comparison_step(states, record, doubt)) is not None or doubt.is_break):
         return step
     states, linked = [step for step in states if step.at > record.applied], offer.linked()
     if not record.applied:
         return _first(states, record, linked)
-    step = _by_changes(allowed, record, linked)
+    step = _incremental_step(allowed, record, linked)
     if step is None and (step := _latest(states)) is not None:
         step = step._replace(doubt=doubt_about(step.backup, record, linked))
-    if step is None or _is_put_off(step, record):
+    if step is None or _is_deferred(step, record):
         return None
     is_landing = step.doubt is None and record.landing > record.applied and _has_landing(step, record)
     return step._replace(at=record.landing) if is_landing else step
 
 
-def _verification(states: Sequence[Step], record: Record, doubt: Doubt) -> Step | None:
+def _comparison_step(states: Sequence[Step], record: Record, doubt: Doubt) -> Step | None:
     """Choose a comparison that needs no new backup. Only one that an operator requested may go back in time."""
     present = [Step(step.backup, record.applied) for step in states if step.backup.has(record.applied)]
-    least = 1 if doubt is Doubt.ASKED else max(1, record.applied)
-    step = _latest([step for step in (*states, *present) if step.at >= least])
+    min_timestamp = 1 if doubt is Doubt.ASKED else max(1, record.applied)
+    step = _latest([step for step in (*states, *present) if step.at >= min_timestamp])
     return None if step is None else step._replace(doubt=doubt)
 
 
@@ -90,12 +90,12 @@ def _first(states: Sequence[Step], record: Record, listed: Sequence[Backup]) -> 
     return last if last is None or record.stage is Stage.EMPTY else last._replace(doubt=Doubt.GAP)
 
 
-def _by_changes(allowed: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
+def _incremental_step(allowed: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
     """Choose the shortest backup that has all changes since `record.applied`, and continues the standby's history."""
     # A step must not end before the timestamp of rows that are already ingested. The changes up to an earlier timestamp
     # would not undo those rows, so only a comparison can find them.
     ahead = (step for step in allowed if step.at > record.applied and step.at >= record.landing)
-    bridges = (step for step in ahead if tells_changes(step.backup, record.applied))
+    bridges = (step for step in ahead if has_changes_since(step.backup, record.applied))
     proven = (step for step in bridges if continues(step.backup, record, listed))
     return max(proven, key=lambda step: (step.backup.after, step.at), default=None)
 
@@ -104,10 +104,10 @@ def _latest(steps: Sequence[Step]) -> Step | None:
     return max(steps, key=lambda step: step.at, default=None)
 
 
-def _is_put_off(step: Step, record: Record) -> bool:
+def _is_deferred(step: Step, record: Record) -> bool:
     """Whether a delayed standby should wait until it can take a longer step within the backup."""
-    least_us = max(_PART_US_MIN, record.delay_seconds * 1e6 / _PARTS_A_DELAY)
-    is_short = step.time_us - record.applied_us < least_us or step.at < record.landing
+    min_step_us = max(_STEP_US_MIN, record.delay_seconds * 1e6 / _STEPS_PER_DELAY)
+    is_short = step.time_us - record.applied_us < min_step_us or step.at < record.landing
     return is_short and step.at < step.backup.until and not record.promoting
 
 
@@ -123,12 +123,12 @@ def is_still_wanted(step: Step, before: Record, record: Record, now_us: int) -> 
 
 def is_at_its_goal(backups: Sequence[Backup], record: Record) -> bool:
     """Whether a promotion may complete at the standby's position. It never completes before its target time."""
-    wanted_us = record.promote_to_us
-    if record.applied_us >= wanted_us:
+    target_us = record.promote_to_us
+    if record.applied_us >= target_us:
         return bool(record.applied)
     # If the primary's clock jumped, there may be no timestamp with exactly that time.
     return any(
-        backup.time_us >= wanted_us and 0 < _last_moment(backup, wanted_us) <= record.applied for backup in backups
+        backup.time_us >= target_us and 0 < _last_moment(backup, target_us) <= record.applied for backup in backups
     )
 
 

@@ -52,7 +52,7 @@ async def remove_records(transaction: Transaction) -> None:
             await transaction.stream()
 
 
-async def take_records(transaction: Transaction, staging: Table) -> None:
+async def publish_staged_records(transaction: Transaction, staging: Table) -> None:
     """Copy the staged records to their real keys, and mark the staging table for background deletion."""
     coordinator = transaction.coordinator
     as_records = Keys([(staging, RECORDS)], OidMap({}))

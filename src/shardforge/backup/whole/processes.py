@@ -32,7 +32,7 @@ async def release_oids(instance: Instance) -> None:
     Raises TransactionError 40001 if a session has uncommitted DDL.
     """
     others = await instance.store.coordinator.membership.calls.everywhere(RELEASE_OIDS, None)
-    sessions = [pid for some in (await _release(instance), *others.values()) for pid in some]
+    sessions = [pid for pids in (await _release(instance), *others.values()) for pid in pids]
     if sessions:
         hint = "End its transaction, and run the restore again."
         raise TransactionError(f"session {sessions[0]} has uncommitted definitions", "40001", hint=hint)

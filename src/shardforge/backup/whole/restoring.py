@@ -20,7 +20,7 @@ from shardforge.backup.plan import ClusterState, Contents, Plan, Planner, Select
 from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import take_oids, write_definitions
 from shardforge.backup.state import Versions
-from shardforge.backup.whole.commit_keys import RECORDS, remove_records, staging_table, take_records
+from shardforge.backup.whole.commit_keys import RECORDS, publish_staged_records, remove_records, staging_table
 from shardforge.backup.whole.processes import release_oids
 from shardforge.backup.whole.replacement import Container, Placed, Replacement, is_empty
 from shardforge.backup.whole.settings import loss_of, restored_settings
@@ -50,7 +50,7 @@ async def plan_everything(instance: Instance, contents: Contents) -> Plan:
     """
     catalog = instance.catalog
     planner, settings = Planner(catalog, contents), settings_in(contents.cluster_rows.get(codec.SETTINGS_KEY))
-    if reason := await _obstacle(catalog, contents):
+    if reason := await _inexact_reason(catalog, contents):
         plan = await preemptible(planner.plan(Selection()))
         left_out = {f'setting "{name}" is left out': loss_of(name) for name in settings}
         return plan.with_notices({new_oids_notice(reason): Omitted.OIDS, **left_out})
@@ -64,7 +64,7 @@ async def plan_everything(instance: Instance, contents: Contents) -> Plan:
     return replace(plan, tables=tables, cluster=ClusterState(staging, settings)).with_notices(notices)
 
 
-async def _obstacle(catalog: CatalogStore, contents: Contents) -> str:
+async def _inexact_reason(catalog: CatalogStore, contents: Contents) -> str:
     if codec.OID_COUNTER not in contents.cluster_rows:
         return "the command is of an earlier release"
     return "" if is_empty(await _living(catalog)) else "this cluster is not empty"
@@ -85,7 +85,7 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
     await release_oids(instance)
     if is_empty(await _living(catalog)):  # this cluster's own commit keys refer to rows that no longer exist
         await remove_records(transaction)
-    await take_records(transaction, plan.cluster.commit_keys)
+    await publish_staged_records(transaction, plan.cluster.commit_keys)
 
     await catalog.catch_up()
     defined = catalog.defined
@@ -125,6 +125,6 @@ async def _living(catalog: CatalogStore) -> list[Placed]:
 
 
 async def _replacement(catalog: CatalogStore, plan: Plan) -> Replacement:
-    living = await _living(catalog)
-    unused = [await catalog.new_oid() for _, found in living if isinstance(found, Container)]
-    return await run_preemptible(Replacement, living, plan.rows, iter(unused))
+    existing = await _living(catalog)
+    unused = [await catalog.new_oid() for _, found in existing if isinstance(found, Container)]
+    return await run_preemptible(Replacement, existing, plan.rows, iter(unused))

@@ -19,7 +19,7 @@ _TOLERANCES: Final = {oids.FLOAT4: 1e-4, oids.FLOAT8: 1e-11}
 """Relative tolerances for floats. A floating-point sum depends on the order of its terms."""
 _WITH_FLOATS: Final = frozenset({"json", "jsonb", "record", "double precision[]"})
 _LONG_FRACTION: Final = re.compile(r"(?<![\w.:])(?=[\d.]{15,22}(?![\d.]))\d+\.\d+")
-_OF_SERVER: Final = frozenset({"oid", "oid[]", "oidvector", "xid", "xid8", "cid", "tid"})
+_SERVER_SPECIFIC_TYPES: Final = frozenset({"oid", "oid[]", "oidvector", "xid", "xid8", "cid", "tid"})
 _TYPE_NAMES: Final = {row.oid: row.display for row in pgdata.types()}
 _SHOWN: Final = 60
 _COLUMNS_SHOWN: Final = 4
@@ -48,8 +48,8 @@ class Answer:
 
 def changed_columns(first: Answer, second: Answer) -> set[int]:
     """Return the columns whose values differ between two runs."""
-    places = range(min(len(first.columns), len(second.columns)))
-    return {at for at in places if Counter(row[at] for row in first.rows) != Counter(row[at] for row in second.rows)}
+    positions = range(min(len(first.columns), len(second.columns)))
+    return {at for at in positions if Counter(row[at] for row in first.rows) != Counter(row[at] for row in second.rows)}
 
 
 def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collection[int] = ()) -> str:
@@ -64,14 +64,14 @@ def difference(there: Answer, here: Answer, *, ordered: bool, ignored: Collectio
     tolerances = {
         at: _TOLERANCES.get(oid, 0.0)
         for at, (_, oid) in enumerate(there.columns)
-        if at not in ignored and _TYPE_NAMES.get(oid) not in _OF_SERVER
+        if at not in ignored and _TYPE_NAMES.get(oid) not in _SERVER_SPECIFIC_TYPES
     }
     old_rows, new_rows = _rounded(there), _rounded(here)
     if not ordered:
-        old_rows, new_rows = _beyond(old_rows, new_rows, tolerances), _beyond(new_rows, old_rows, tolerances)
+        old_rows, new_rows = _rows_not_in(old_rows, new_rows, tolerances), _rows_not_in(new_rows, old_rows, tolerances)
     for number, (old, new) in enumerate(zip(old_rows, new_rows, strict=True), 1):
-        if wrong := [at for at, tolerance in tolerances.items() if not _is_same(old[at], new[at], tolerance)]:
-            shown = range(len(old)) if len(old) <= _COLUMNS_SHOWN else sorted({0, *wrong})[:_COLUMNS_SHOWN]
+        if differing := [at for at, tolerance in tolerances.items() if not _is_same(old[at], new[at], tolerance)]:
+            shown = range(len(old)) if len(old) <= _COLUMNS_SHOWN else sorted({0, *differing})[:_COLUMNS_SHOWN]
             which = f"Row {number}" if ordered else "A row"
             if len(shown) < len(old):
                 which += f" ({', '.join(there.columns[at][0] for at in shown)})"
@@ -92,7 +92,7 @@ def _rounded(answer: Answer) -> list[Row]:
     return [tuple(shortened(*cell) for cell in enumerate(row)) for row in answer.rows] if places else answer.rows
 
 
-def _beyond(rows: list[Row], others: list[Row], tolerances: dict[int, float]) -> list[Row]:
+def _rows_not_in(rows: list[Row], others: list[Row], tolerances: dict[int, float]) -> list[Row]:
     """Return the rows that are not in `others`, sorted so that rounding errors rarely affect the order."""
 
     def key(row: Row) -> tuple[list[str], list[float]]:
@@ -109,14 +109,14 @@ def _is_same(old: str | None, new: str | None, tolerance: float) -> bool:
     return math.isclose(float(old), float(new), rel_tol=tolerance, abs_tol=1e-12)
 
 
-def _excerpt(row: Row, other: Row, places: Sequence[int]) -> str:
+def _excerpt(row: Row, other: Row, positions: Sequence[int]) -> str:
     """Format values for display. A long value is shown starting just before its first difference."""
     texts = []
-    for at in places:
+    for at in positions:
         value = row[at]
         if value is not None and len(value) > _SHOWN:
             pairs = enumerate(zip_longest(value, other[at] or ""))
-            start = max(next((place for place, (a, b) in pairs if a != b), 0) - _SHOWN // 3, 0)
+            start = max(next((offset for offset, (a, b) in pairs if a != b), 0) - _SHOWN // 3, 0)
             value = "..." * bool(start) + value[start : start + _SHOWN] + "..." * (len(value) > start + _SHOWN)
         texts.append("NULL" if value is None else repr(value))
     return ", ".join(texts)

@@ -39,8 +39,8 @@ class Identities:
         roles = source.rows(_ROLES)
         self._roles = {name for name, _, _ in roles}
         self._superusers = {name for name, is_superuser, _ in roles if is_superuser}
-        self._admitted = {name for name, _, may_connect in roles if may_connect}
-        self._answers: dict[tuple[str, str], bool] = {}
+        self._connectable = {name for name, _, may_connect in roles if may_connect}
+        self._can_set_role_cache: dict[tuple[str, str], bool] = {}
 
     def checked(self, sample: Sample) -> Sample:
         """Return the sample with its session's effective role. Its user is empty if that role cannot be assumed."""
@@ -48,7 +48,7 @@ class Identities:
         authorization, role = (settings.pop(name, "") for name in IDENTITIES)
         user = authorization if sample.user in self._superusers and authorization in self._roles else sample.user
         role = role or self._defaults.get(sample.user, {}).get("role", "")
-        if not self._may_become(user, role):
+        if not self._can_set_role(user, role):
             role = user
         if reason := self._obstacle(sample.user, role):
             self.notes.add(f"{reason}, so its statements were only parsed")
@@ -59,15 +59,15 @@ class Identities:
     def _obstacle(self, user: str, role: str) -> str:
         if not user:
             return "the log does not record a session's user (%u in log_line_prefix)"
-        if user not in self._admitted:
+        if user not in self._connectable:
             return f'role "{user}" cannot connect to the source\'s database'
-        return "" if self._may_become(self.operator, role) else f'you cannot SET ROLE "{role}" on the source'
+        return "" if self._can_set_role(self.operator, role) else f'you cannot SET ROLE "{role}" on the source'
 
-    def _may_become(self, user: str, role: str) -> bool:
+    def _can_set_role(self, user: str, role: str) -> bool:
         if user not in self._roles or role not in self._roles:
             return False
-        if (user, role) not in self._answers:
-            right = "SET" if self._source.version >= OPTIONS_SINCE else "MEMBER"
+        if (user, role) not in self._can_set_role_cache:
+            privilege = "SET" if self._source.version >= OPTIONS_SINCE else "MEMBER"
             query = "SELECT pg_has_role(%s::name, %s::name, %s)"
-            self._answers[user, role] = self._source.value(query, [user, role, right])
-        return self._answers[user, role]
+            self._can_set_role_cache[user, role] = self._source.value(query, [user, role, privilege])
+        return self._can_set_role_cache[user, role]

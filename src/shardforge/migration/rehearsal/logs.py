@@ -71,8 +71,8 @@ class LogReader:
         """Yield the entries of a file, calling `advance` with the number of bytes read so far. Raises: 58030."""
         try:
             with path.open("rb") as file:
-                packed, seekable = file.peek(2).startswith(b"\x1f\x8b"), file.seekable()
-                for count, entry in enumerate(self._entries(gzip.GzipFile(fileobj=file) if packed else file)):
+                is_gzip, seekable = file.peek(2).startswith(b"\x1f\x8b"), file.seekable()
+                for count, entry in enumerate(self._entries(gzip.GzipFile(fileobj=file) if is_gzip else file)):
                     if seekable and not count % 1000:
                         advance(file.tell())
                     yield entry
@@ -82,15 +82,15 @@ class LogReader:
     def _entries(self, file: BufferedIOBase) -> Iterator[Entry]:
         lines = self._lines(file)
         for first in lines:
-            rest: Iterable[str] = chain([first], lines)
+            all_lines: Iterable[str] = chain([first], lines)
             if first.endswith("\r\n"):  # otherwise a carriage return is part of its statement
-                rest = (line.replace("\r\n", "\n") for line in rest)
+                all_lines = (line.replace("\r\n", "\n") for line in all_lines)
             if first.startswith('{"timestamp"'):
-                return self._json(rest)
+                return self._json(all_lines)
             if _CSV.match(first):
-                return self._csv(rest)
+                return self._csv(all_lines)
             if _STDERR.match(first):
-                return self._stderr(rest)
+                return self._stderr(all_lines)
         return iter(())
 
     def _lines(self, file: BufferedIOBase) -> Iterator[str]:
@@ -105,16 +105,16 @@ class LogReader:
 
     def _records(self, lines: Iterable[str], begins: Callable[[str], object]) -> Iterator[str]:
         """Join the lines of each entry. An incomplete entry is yielded as an empty string."""
-        held: list[str] = []
-        room = ENTRY_BYTES_MAX
+        buffered: list[str] = []
+        remaining = ENTRY_BYTES_MAX
         for line in chain(lines, [""]):
-            if room < ENTRY_BYTES_MAX and (not line or begins(line)):
-                self.unreadable += room < 0
-                yield "" if room < 0 else "".join(held)[:-1]
-                held, room = [], ENTRY_BYTES_MAX
-            room = room - len(line) if line.endswith("\n") else -1
-            if room >= 0:
-                held.append(line)
+            if remaining < ENTRY_BYTES_MAX and (not line or begins(line)):
+                self.unreadable += remaining < 0
+                yield "" if remaining < 0 else "".join(buffered)[:-1]
+                buffered, remaining = [], ENTRY_BYTES_MAX
+            remaining = remaining - len(line) if line.endswith("\n") else -1
+            if remaining >= 0:
+                buffered.append(line)
 
     def _json(self, lines: Iterable[str]) -> Iterator[Entry]:
         for line in lines:
@@ -139,16 +139,16 @@ class LogReader:
 
         A message and its detail are written together, so sessions do not interleave them.
         """
-        held: Entry | None = None
+        pending: Entry | None = None
         for record in chain(self._records(lines, lambda line: line[0] != "\t"), [""]):
             found = _STDERR.match(record)
             message = record[found.end() :].replace("\n\t", "\n") if found else ""
             is_detail = found is not None and found["severity"] == "DETAIL"
-            if held is not None:
-                yield held._replace(detail=message) if is_detail else held
-            held = None if found is None or is_detail else self._entry(found["prefix"], found["severity"], message)
-            if held is not None and _STDERR.match(message):  # an application name can forge a prefix and severity
-                held = held._replace(user="")
+            if pending is not None:
+                yield pending._replace(detail=message) if is_detail else pending
+            pending = None if found is None or is_detail else self._entry(found["prefix"], found["severity"], message)
+            if pending is not None and _STDERR.match(message):  # an application name can forge a prefix and severity
+                pending = pending._replace(user="")
 
     def _entry(self, prefix: str, severity: str, message: str) -> Entry:
         exact = self._prefix.fullmatch(prefix)

@@ -54,8 +54,8 @@ class Result(NamedTuple):
     @property
     def rank(self) -> tuple[int, float, int]:
         """The sort key. Worse results sort first."""
-        gain_ms = (self.outcome.source_ms or 0) - (self.outcome.cluster_ms or 0)
-        return self.outcome.verdict, gain_ms * self.calls, -self.calls
+        saved_ms = (self.outcome.source_ms or 0) - (self.outcome.cluster_ms or 0)
+        return self.outcome.verdict, saved_ms * self.calls, -self.calls
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,22 +76,22 @@ class _Rehearsal:
         self._notes: set[str] = set()
 
     def run(self, progress: Progress) -> Report:
-        samples, doubtful = self._samples(), []
+        samples, to_recheck = self._samples(), []
         for done, (kind, sample) in enumerate(samples):
             progress("Trying samples", len(samples), done)
             if not self._try(kind, sample, None):
-                doubtful.append((kind, sample))
-        total = len(doubtful)
-        while doubtful:
-            progress("Comparing on matching snapshots", total, total - len(doubtful))
+                to_recheck.append((kind, sample))
+        total = len(to_recheck)
+        while to_recheck:
+            progress("Comparing on matching snapshots", total, total - len(to_recheck))
             with closing(Snapshots(self._source, self._cluster)) as snapshots:
                 snapshots.take()
                 if snapshots.obstacle:
                     self._notes.add(f"matching snapshots could not be taken, because {snapshots.obstacle}")
                 end = time.monotonic() + SNAPSHOT_SECONDS
-                while doubtful and time.monotonic() < end:
-                    self._try(*doubtful.pop(), snapshots)
-                    progress("Comparing on matching snapshots", total, total - len(doubtful))
+                while to_recheck and time.monotonic() < end:
+                    self._try(*to_recheck.pop(), snapshots)
+                    progress("Comparing on matching snapshots", total, total - len(to_recheck))
         if self._workload.left_out:
             self._notes.add(f"the log has too many kinds of statement, so {self._workload.left_out:,} were skipped")
         results = sorted(self._results.values(), key=lambda result: result.rank)

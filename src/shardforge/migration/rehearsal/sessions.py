@@ -14,19 +14,19 @@ from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.parse import Node, Statement, deparse_statement, parse
 
 IDENTITIES: Final = ("session_authorization", "role")
-_SHAPING: Final = frozenset(
+_RESULT_SETTINGS: Final = frozenset(
     "search_path timezone datestyle intervalstyle extra_float_digits bytea_output default_text_search_config"
     " lc_monetary lc_numeric lc_time row_security array_nulls transform_null_equals".split()
 )
 _PREPARED_MAX: Final = 1000
 
 
-def shapes_answers(setting: str) -> bool:
+def affects_results(setting: str) -> bool:
     """Whether a setting can affect a sample's result.
 
     No other settings are taken from the log, so the log cannot override the rehearsal's limits.
     """
-    return setting in _SHAPING or setting in IDENTITIES or "." in setting
+    return setting in _RESULT_SETTINGS or setting in IDENTITIES or "." in setting
 
 
 @dataclass(slots=True)
@@ -106,7 +106,7 @@ class LoggedSession:
             self._set(node["name"], ", ".join(values) if values else None, local=node.get("is_local", False))
 
     def _set(self, name: str, value: str | None, *, local: bool) -> None:
-        if shapes_answers(name := name.lower()):
+        if affects_results(name := name.lower()):
             self._local.pop(name, None)
             (self._local if local else self._lasting)[name] = value
 

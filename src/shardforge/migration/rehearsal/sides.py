@@ -19,7 +19,7 @@ from psycopg.pq.abc import PGresult
 from shardforge.errors import NetworkError
 from shardforge.migration.rehearsal.answers import Answer
 from shardforge.migration.rehearsal.identities import role_settings
-from shardforge.migration.rehearsal.sessions import IDENTITIES, shapes_answers
+from shardforge.migration.rehearsal.sessions import IDENTITIES, affects_results
 from shardforge.migration.rehearsal.workload import GREETING, Sample
 from shardforge.migration.servers import PATIENCE_SECONDS, Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
@@ -61,9 +61,9 @@ class Side:
         self.server, self.timeout_seconds = server, timeout_seconds
         self.snapshot = ""
         """The exported snapshot that samples read, or "" for the latest data."""
-        self._rests, self._rested_at = rests, 0.0
+        self._throttles, self._resume_at = rests, 0.0
         self._role_settings = {
-            role: {name: value for name, value in settings.items() if shapes_answers(name) and name not in IDENTITIES}
+            role: {name: value for name, value in settings.items() if affects_results(name) and name not in IDENTITIES}
             for role, settings in role_settings(server).items()
         }
         self._connection = server.connect()
@@ -77,8 +77,8 @@ class Side:
 
     def run(self, sample: Sample, *, patience_seconds: float = 0.0) -> Answer:
         """Run a statement. Its timeout is the larger of the side's timeout and `patience_seconds`."""
-        with self._transaction(sample, patience_seconds) as refusal:
-            return refusal or self._execute(sample)
+        with self._transaction(sample, patience_seconds) as error:
+            return error or self._execute(sample)
 
     def plan(self, sample: Sample) -> Answer:
         """Return the EXPLAIN output for a statement."""
@@ -86,15 +86,15 @@ class Side:
 
     def parse(self, sample: Sample) -> Answer:
         """Prepare a statement, so that the server parses it and resolves its names."""
-        with self._transaction(sample) as refusal:
-            if refusal is None:
+        with self._transaction(sample) as error:
+            if error is None:
                 self._connection.pgconn.send_prepare(b"", sample.text.encode(), sample.types or None)
-            return refusal or self._answer()
+            return error or self._answer()
 
     def relations(self, sample: Sample) -> list[Relation]:
         """Run a query, and infer from its locks which relations it read, including inside functions."""
-        with self._transaction(sample) as refusal:
-            if refusal is None:
+        with self._transaction(sample) as error:
+            if error is None:
                 self._execute(sample)
             return [Relation(*row) for row in self.server.rows(_LOCKED, [self._connection.info.backend_pid])]
 
@@ -109,14 +109,14 @@ class Side:
         """Open a transaction with the sample's settings. Yields the error if they were rejected, or else None."""
         logged = dict(sample.settings)
         timeout_ms = math.ceil(1000 * max(self.timeout_seconds, patience_seconds))
-        own = {"statement_timeout": str(timeout_ms), "role": logged.pop("role", sample.user or "none")}
-        time.sleep(max(self._rested_at - time.monotonic(), 0))
+        fixed = {"statement_timeout": str(timeout_ms), "role": logged.pop("role", sample.user or "none")}
+        time.sleep(max(self._resume_at - time.monotonic(), 0))
         began, connection = time.monotonic(), self._connection
         try:
             connection.execute(BEGIN)
             if self.snapshot:
                 connection.execute(f"SET TRANSACTION SNAPSHOT {quote_literal(self.snapshot)}".encode())
-            answer = self._set(self._role_settings.get(sample.user, {}) | own)
+            answer = self._set(self._role_settings.get(sample.user, {}) | fixed)
             if logged and not answer.sqlstate:  # after the role is set, so that the server checks its privileges
                 answer = self._set(logged)
             yield answer if answer.sqlstate else None
@@ -125,8 +125,8 @@ class Side:
                 connection.cancel_safe()
             elif not connection.closed:
                 connection.execute("ROLLBACK")
-        if self._rests:
-            self._rested_at = 2 * time.monotonic() - began
+        if self._throttles:
+            self._resume_at = 2 * time.monotonic() - began
 
     def _set(self, settings: dict[str, str]) -> Answer:
         calls = (f"pg_catalog.set_config({quote_literal(a)}, {quote_literal(b)}, true)" for a, b in settings.items())
@@ -145,16 +145,16 @@ class Side:
     def _answer(self) -> Answer:
         answer, size = Answer(), 0
         while (result := self._next_result()) is not None:
-            places = range(result.nfields)
+            positions = range(result.nfields)
             if result.error_message:
                 answer.sqlstate = _text(result.error_field(DiagnosticField.SQLSTATE)) or ""
                 answer.message = _text(result.error_field(DiagnosticField.MESSAGE_PRIMARY)) or ""
                 if not answer.sqlstate:
                     raise psycopg.OperationalError(result.error_message.decode(errors="replace"))
             elif not result.ntuples:
-                answer.columns = [(_text(result.fname(at)) or "", result.ftype(at)) for at in places]
+                answer.columns = [(_text(result.fname(at)) or "", result.ftype(at)) for at in positions]
             elif len(answer.rows) < ROWS_MAX and size < _BYTES_MAX:
-                answer.rows.append(tuple(_text(result.get_value(0, at)) for at in places))
+                answer.rows.append(tuple(_text(result.get_value(0, at)) for at in positions))
                 size += sum(len(value) for value in answer.rows[-1] if value)
             else:
                 answer.is_whole = False

@@ -25,7 +25,7 @@ _TICK_SECONDS: Final = 0.05
 _SUBSCRIPTIONS: Final = """
     SELECT subname, subenabled, subslotname, subpublications
     FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() ORDER BY 1"""
-_FOLLOWING: Final = """
+_REPLICATED_TABLES: Final = """
     SELECT format('%%I.%%I', schemaname, tablename) FROM pg_publication_tables JOIN pg_publication USING (pubname)
     WHERE pubname = ANY (%s) AND pubinsert AND pubupdate AND pubdelete"""
 _DIGEST: Final = "SELECT count(*), sum(('x' || left(md5(ROW(t.*)::text), 15))::bit(60)::int8) FROM ONLY {} t"
@@ -61,7 +61,7 @@ class Snapshots:
             except QueryError as error:
                 self.obstacle = error.message
             else:
-                self._is_equal = {table: True for (table,) in source.server.rows(_FOLLOWING, [publications])}
+                self._is_equal = {table: True for (table,) in source.server.rows(_REPLICATED_TABLES, [publications])}
                 return
         self._export(source)
         self._export(cluster)
@@ -103,8 +103,8 @@ class Snapshots:
 
 def _reach(control: psycopg.Connection[Any], subscription: str, position: str) -> None:
     end = time.monotonic() + CATCH_UP_SECONDS
-    while (place := _row(control, f"PAUSE_SUBSCRIPTION {subscription} {position}")[0]) != "at":
-        if place == "beyond":
+    while (state := _row(control, f"PAUSE_SUBSCRIPTION {subscription} {position}")[0]) != "at":
+        if state == "beyond":
             raise QueryError("the subscription did not stay paused", "55000")
         if time.monotonic() > end:
             raise QueryError("the cluster is too far behind the source", "55000")

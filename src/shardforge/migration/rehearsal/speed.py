@@ -42,31 +42,31 @@ class Stopwatch:
         if here.seconds - self._cluster.round_trip_seconds < _WORTH_AN_INDEX_SECONDS:
             return None
         for _ in range(_REPEATS):
-            here = _better(here, self._cluster.run(sample, patience_seconds=patience_seconds(there)))
-            there = _better(there, self._source.run(sample))
-            if self._loss(there, here) < _WORTH_AN_INDEX_SECONDS:
+            here = _faster(here, self._cluster.run(sample, patience_seconds=patience_seconds(there)))
+            there = _faster(there, self._source.run(sample))
+            if self._extra_seconds(there, here) < _WORTH_AN_INDEX_SECONDS:
                 return None
             if here.seconds > 10 * _NOTICED_SECONDS:
                 break
-        indexes = self._lacking(self._source.plan(sample)) or _found(_HINT, self._cluster.plan(sample))
-        if not indexes and self._loss(there, here) < _NOTICED_SECONDS:
+        indexes = self._missing_indexes(self._source.plan(sample)) or _found(_HINT, self._cluster.plan(sample))
+        if not indexes and self._extra_seconds(there, here) < _NOTICED_SECONDS:
             return None
         old_ms, new_ms = round(1000 * there.seconds, 2), round(1000 * here.seconds, 2)
         more = "more than " * (here.sqlstate == TIMED_OUT)
         detail = f"It takes {old_ms:,.1f} ms on the source, and {more}{new_ms:,.1f} ms on the cluster."
         return Outcome(Verdict.SLOWER, detail, source_ms=old_ms, cluster_ms=new_ms, indexes=indexes)
 
-    def of_plans(self, there: Answer, here: Answer) -> Outcome | None:
+    def compare_plans(self, there: Answer, here: Answer) -> Outcome | None:
         """Compare the plans of a statement that cannot be executed.
 
         Returns a SLOWER outcome if the cluster's plan suggests an index, and the source's plan uses one that the
         cluster lacks.
         """
-        if _found(_HINT, here) and (indexes := self._lacking(there)):
+        if _found(_HINT, here) and (indexes := self._missing_indexes(there)):
             return Outcome(Verdict.SLOWER, "Its plan reads far more rows on the cluster.", indexes=indexes)
         return None
 
-    def _loss(self, there: Answer, here: Answer) -> float:
+    def _extra_seconds(self, there: Answer, here: Answer) -> float:
         """Return the extra seconds that the cluster takes, or 0 if it is within FACTOR.
 
         Both times are adjusted to the shorter of the two network round trips.
@@ -75,11 +75,11 @@ class Stopwatch:
         old, new = max(there.seconds - trips[0], 0) + min(trips), here.seconds - trips[1] + min(trips)
         return new - old if new > FACTOR * old else 0.0
 
-    def _lacking(self, plan: Answer) -> tuple[str, ...]:
+    def _missing_indexes(self, plan: Answer) -> tuple[str, ...]:
         return tuple(self._missing[name] for name in _found(_USED, plan) if name in self._missing)
 
 
-def _better(best: Answer, other: Answer) -> Answer:
+def _faster(best: Answer, other: Answer) -> Answer:
     return other if not other.sqlstate and other.seconds < best.seconds else best
 
 

@@ -42,15 +42,15 @@ def _reads_in_order(select: Node) -> bool:
     return False
 
 
-def open_views(tree: Node, definition_of: Callable[[str, str], str | None], depth: int = 0) -> None:
+def inline_views(tree: Node, definition_of: Callable[[str, str], str | None], depth: int = 0) -> None:
     """Inline views as subqueries, so that their ties can be broken too."""
-    own = trees.find(tree, "ctename")
+    cte_names = trees.find(tree, "ctename")
     for part in [part for part in trees.parts(tree) if "RangeVar" in part and depth < _VIEW_DEPTH_MAX]:
         relation = part["RangeVar"]
         schema, name = relation.get("schemaname", ""), relation["relname"]
-        if (schema or name not in own) and (definition := definition_of(schema, name)):
+        if (schema or name not in cte_names) and (definition := definition_of(schema, name)):
             query = parse(definition)[0].node
-            open_views(query, definition_of, depth + 1)
+            inline_views(query, definition_of, depth + 1)
             # Inline only views with ties, since the role may lack access to their tables.
             if break_ties(deepcopy(query)):
                 alias = relation.get("alias", {"aliasname": name})
@@ -68,8 +68,8 @@ def break_ties(tree: Node, *, backwards: bool = False, varies: Callable[[Node], 
     arrays = [link["subselect"]["SelectStmt"] for link in links if link["subLinkType"] == "ARRAY_SUBLINK"]
     for select in reversed([part for part in trees.parts(tree) if "limitOption" in part]):
         breaker.calls(select)
-        chooses = "limitCount" in select or "limitOffset" in select or any(select is one for one in arrays)
-        if "sortClause" in select or any(select.get("distinctClause", ())) or (chooses and not is_ordered(select)):
+        is_limited = "limitCount" in select or "limitOffset" in select or any(select is one for one in arrays)
+        if "sortClause" in select or any(select.get("distinctClause", ())) or (is_limited and not is_ordered(select)):
             breaker.rows(select)
     return breaker.keys
 
@@ -86,8 +86,8 @@ class _Breaker:
         self.keys += 1
         [statement] = parse(f'SELECT ORDER BY ROW()::text COLLATE "C" {self._direction}')
         key: Node = statement.node["SelectStmt"]["sortClause"][0]
-        steady = [one for one in values if "ParamRef" not in one and not self._varies(one)]
-        trees.find(key, "RowExpr")[0]["args"] = deepcopy(steady)
+        stable = [one for one in values if "ParamRef" not in one and not self._varies(one)]
+        trees.find(key, "RowExpr")[0]["args"] = deepcopy(stable)
         return key
 
     def rows(self, select: Node) -> None:
@@ -140,11 +140,11 @@ def _ascending(value: Node) -> Node:
 def _inputs(select: Node) -> list[Node]:
     """`name.*` for each item of FROM."""
     names: list[str] = []
-    left = list(select.get("fromClause", ()))
-    while left:
-        [(kind, item)] = left.pop().items()
+    pending = list(select.get("fromClause", ()))
+    while pending:
+        [(kind, item)] = pending.pop().items()
         if kind == "JoinExpr" and "alias" not in item:
-            left += [item["larg"], item["rarg"]]
+            pending += [item["larg"], item["rarg"]]
         elif kind == "RangeFunction" and "alias" not in item:
             names += map(trees.function_name, trees.find(item, "FuncCall")[:1])
         elif kind == "RangeSubselect" or "alias" in item:

@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.migration.rehearsal import trees
 from shardforge.migration.rehearsal.bodies import Body, key_of, read_body
-from shardforge.migration.rehearsal.sessions import IDENTITIES, shapes_answers
+from shardforge.migration.rehearsal.sessions import IDENTITIES, affects_results
 from shardforge.migration.rehearsal.ties import ORDERED_AGGREGATES, POSITIONAL_FUNCTIONS
 from shardforge.migration.servers import Server
 
@@ -51,7 +51,7 @@ class Trait(Flag):
 
 
 _CLOCK: Final = "now clock_timestamp statement_timestamp transaction_timestamp timeofday"
-_CHANCE: Final = (
+_RANDOM_FUNCTIONS: Final = (
     "random random_normal array_sample array_shuffle tablesample gen_random_uuid gen_random_bytes gen_salt uuidv4"
     " uuidv7 uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4 pgp_sym_encrypt pgp_pub_encrypt"
 )
@@ -60,7 +60,7 @@ _SERVER: Final = (
     " inet_server_port txid_current_snapshot ctid xmin xmax cmin cmax tableoid oid regclass regtype format_type"
     " obj_description col_description pg_is_in_recovery pg_relation_size pg_table_size pg_total_relation_size"
 )
-_RUN_TEXT: Final = (
+_DYNAMIC_SQL_FUNCTIONS: Final = (
     "crosstab crosstab2 crosstab3 crosstab4 connectby xpath_table ts_stat ts_rewrite query_to_xml query_to_xmlschema"
     " query_to_xml_and_xmlschema table_to_xml table_to_xml_and_xmlschema schema_to_xml schema_to_xml_and_xmlschema"
     " database_to_xml database_to_xml_and_xmlschema"
@@ -68,16 +68,16 @@ _RUN_TEXT: Final = (
 """Functions that execute a query string, or read relations that the statement does not name. Some are stable."""
 _KNOWN: Final = {
     **dict.fromkeys(_CLOCK.split(), Trait.CLOCK),
-    **dict.fromkeys(_CHANCE.split(), Trait.CHANCE),
+    **dict.fromkeys(_RANDOM_FUNCTIONS.split(), Trait.CHANCE),
     **dict.fromkeys(_SERVER.split(), Trait.SERVER),
     **dict.fromkeys(("txid_current", "pg_current_xact_id"), Trait.EFFECT),
-    **dict.fromkeys(_RUN_TEXT.split(), Trait.HIDDEN_EFFECT | Trait.ESCAPE),
+    **dict.fromkeys(_DYNAMIC_SQL_FUNCTIONS.split(), Trait.HIDDEN_EFFECT | Trait.ESCAPE),
     "set_config": Trait.EFFECT | Trait.ESCAPE,
     "pg_settings": Trait.ESCAPE,  # updating it calls set_config, even in a read-only transaction
     "pg_typeof": Trait.NONE,
 }
-_CHOOSING: Final = frozenset({"limit", "fetch", "distinct", "loop", *ORDERED_AGGREGATES, *POSITIONAL_FUNCTIONS})
-_ACTING: Final = frozenset({"lock", "copy", "load", "checkpoint", "analyze", "reindex", "prepare"})
+_TIE_SENSITIVE: Final = frozenset({"limit", "fetch", "distinct", "loop", *ORDERED_AGGREGATES, *POSITIONAL_FUNCTIONS})
+_SIDE_EFFECT_COMMANDS: Final = frozenset({"lock", "copy", "load", "checkpoint", "analyze", "reindex", "prepare"})
 """The commands with side effects that a read-only transaction still allows in a function body."""
 _ALL: Final = ~Trait.NONE
 _HIDDEN: Final = Trait.HIDDEN_EFFECT | Trait.ESCAPE
@@ -121,8 +121,8 @@ _IMPLICIT: Final = """
 """Code that any statement can invoke implicitly. A domain's check runs even while a constant is being parsed."""
 
 
-def _of_setting(name: str) -> Trait:
-    is_moved = shapes_answers(name.lower()) and name not in IDENTITIES
+def _setting_traits(name: str) -> Trait:
+    is_moved = affects_results(name.lower()) and name not in IDENTITIES
     return Trait.NONE if is_moved or name in ("server_encoding", "lc_collate", "lc_ctype") else Trait.SERVER
 
 
@@ -153,13 +153,13 @@ class Traits:
                     self._define(key_of(name), read_body(definition or ""), passed)
             implicit += server.rows(_IMPLICIT)
         self._spread()
-        self._escaping = self._acting_domain = ""
+        self._escaping = self._side_effect_domain = ""
         for kind, name, definition in implicit:
             found = [self._traits[one] for one in read_body(definition or "").names]
             if any(Trait.ESCAPE in one for one in found):
                 self._escaping = f"{kind} {name}"
             if kind == "domain" and any(one & (Trait.EFFECT | Trait.HIDDEN_EFFECT) for one in found):
-                self._acting_domain = f"{kind} {name}"
+                self._side_effect_domain = f"{kind} {name}"
 
     def _function(self, name: str, function: _Function) -> None:
         found = Trait.NONE
@@ -167,8 +167,8 @@ class Traits:
             for body in map(read_body, (function.definition, function.source or "")):
                 self._define(name, body, _ALL)
                 found |= _HIDDEN if body.is_opaque else Trait.NONE
-                found |= Trait.HIDDEN_EFFECT if body.keywords & _ACTING else Trait.NONE
-                found |= Trait.HIDDEN_TIES if body.names & _CHOOSING else Trait.NONE
+                found |= Trait.HIDDEN_EFFECT if body.keywords & _SIDE_EFFECT_COMMANDS else Trait.NONE
+                found |= Trait.HIDDEN_TIES if body.names & _TIE_SENSITIVE else Trait.NONE
         elif not function.is_native:  # only a superuser can write in an untrusted language
             found = _HIDDEN if function.is_trusted else Trait.HIDDEN_EFFECT
         elif name not in _KNOWN and (function.is_volatile or name.startswith(("pg_", "has_"))):
@@ -177,33 +177,33 @@ class Traits:
             found |= _HIDDEN
         self._traits[name] |= found
 
-    def _define(self, name: str, body: Body, passed: Trait) -> None:
+    def _define(self, name: str, body: Body, mask: Trait) -> None:
         for used in body.names - {name}:
             is_column = used == "version" and used not in body.called  # `version` is also a common column name
-            self._users[used].add((name, passed & _HIDDEN if is_column else passed))
+            self._users[used].add((name, mask & _HIDDEN if is_column else mask))
 
     def _spread(self) -> None:
-        left = list(self._traits)
-        while left:
-            name = left.pop()
+        pending = list(self._traits)
+        while pending:
+            name = pending.pop()
             # CLOCK is not inherited, because a second run on the source reveals which columns depend on the clock.
             own = self._traits[name] & ~Trait.CLOCK
             for user, mask in self._users.get(name, ()):
-                passed = own & mask
-                if passed & (Trait.EFFECT | Trait.ESCAPE):
-                    passed |= Trait.HIDDEN_EFFECT
-                if passed not in self._traits[user]:
-                    self._traits[user] |= passed
-                    left.append(user)
+                inherited = own & mask
+                if inherited & (Trait.EFFECT | Trait.ESCAPE):
+                    inherited |= Trait.HIDDEN_EFFECT
+                if inherited not in self._traits[user]:
+                    self._traits[user] |= inherited
+                    pending.append(user)
 
     def trap(self, *, as_operator: bool) -> str:
         """Return an object through which any statement could act with the operator's privileges, or "".
 
         `as_operator` means that the statement is parsed without SET ROLE.
         """
-        return self._escaping or (self._acting_domain if as_operator else "")
+        return self._escaping or (self._side_effect_domain if as_operator else "")
 
-    def _of_column(self, name: str) -> Trait:
+    def _column_traits(self, name: str) -> Trait:
         hidden = self._traits[key_of(name)] & Trait.HIDDEN_EFFECT  # the column reference t.f can be a call of f(t)
         return hidden | Trait.SERVER if name in ("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid") else hidden
 
@@ -213,18 +213,18 @@ class Traits:
         for part in trees.parts(tree):
             match part:
                 case {"FuncCall": {"args": [first, *_]} as call} if trees.function_name(call) == "current_setting":
-                    found |= _of_setting(trees.constant(first) or "")
+                    found |= _setting_traits(trees.constant(first) or "")
                 case {"VariableShowStmt": {"name": name}}:
-                    found |= _of_setting(name)
+                    found |= _setting_traits(name)
                 case {"funcname": names} | {"names": names} | {"A_Expr": {"name": names}}:
                     found |= self._traits[key_of(names[-1]["String"]["sval"])]
                 case {"relname": name}:
                     found |= self._traits[key_of(name)] & (_HIDDEN if name in _KNOWN else _ALL)
                 case {"fields": [*_, {"String": {"sval": name}}]}:
-                    found |= self._of_column(name)
+                    found |= self._column_traits(name)
                 case {"indirection": steps}:
                     for name in (step["String"]["sval"] for step in steps if "String" in step):
-                        found |= self._of_column(name)
+                        found |= self._column_traits(name)
                 case {"SQLValueFunction": {"op": name}}:
                     found |= Trait.CLOCK if "TIME" in name or "DATE" in name else Trait.SERVER
                 case {"RangeTableSample": _}:

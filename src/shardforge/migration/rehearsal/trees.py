@@ -12,14 +12,14 @@ CHANGES: Final = frozenset({"InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt
 
 def parts(tree: Any, *, without: str = "") -> Iterator[Node]:
     """Yield every dictionary in a tree, parents before children. Subtrees under the key `without` are skipped."""
-    left = [tree]
-    while left:
-        one = left.pop()
+    pending = [tree]
+    while pending:
+        one = pending.pop()
         if isinstance(one, dict):
             yield one
-            left += [value for key, value in one.items() if key != without]
+            pending += [value for key, value in one.items() if key != without]
         elif isinstance(one, list):
-            left += one
+            pending += one
 
 
 def find(tree: Any, key: str, *, without: str = "") -> list[Any]:

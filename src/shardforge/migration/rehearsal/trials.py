@@ -33,9 +33,9 @@ from shardforge.sql.types import oids
 
 _SAME: Final = Outcome(Verdict.SAME)
 _WRITES: Final = "25006"
-_OF_TYPES: Final = ("42P18", "42P08", "42725", "42883", "42804", "42846", "22P02", "22003", "22007")
-_OF_DATA: Final = ("21", "22", "P0")
-_PASSING: Final = ("40", "55P03")
+_TYPE_SQLSTATES: Final = ("42P18", "42P08", "42725", "42883", "42804", "42846", "22P02", "22003", "22007")
+_DATA_SQLSTATES: Final = ("21", "22", "P0")
+_TRANSIENT_SQLSTATES: Final = ("40", "55P03")
 _LOOKS: Final = {
     oids.INT4: r"-?\d{1,9}",
     oids.INT8: r"-?\d{1,18}",
@@ -94,7 +94,7 @@ class Trial:
         If it succeeds only with guessed parameter types, the sample keeps those types.
         """
         first = step(self._source, self._sample)
-        for types in _guesses(self._sample) if first.sqlstate in _OF_TYPES else ():
+        for types in _type_guesses(self._sample) if first.sqlstate in _TYPE_SQLSTATES else ():
             typed = self._sample._replace(types=types)
             if not (answer := step(self._source, typed)).sqlstate:
                 self._sample = typed
@@ -103,30 +103,30 @@ class Trial:
 
     def _unrun(self, step: Callable[[Side, Sample], Answer], verdict: Verdict) -> Outcome:
         if (there := self._at_source(step)).sqlstate:
-            return _refused(there)
+            return _source_failed(there)
         if (here := step(self._cluster, self._sample)).sqlstate:
             return _failed(here)
-        return self._stopwatch.of_plans(there, here) or Outcome(verdict)
+        return self._stopwatch.compare_plans(there, here) or Outcome(verdict)
 
     def _query(self, snapshots: Snapshots | None) -> Outcome | None:
         there = self._at_source(Side.run)
         if there.sqlstate:
-            return self._unrun(Side.plan, Verdict.PLANNED) if there.sqlstate == _WRITES else _refused(there)
+            return self._unrun(Side.plan, Verdict.PLANNED) if there.sqlstate == _WRITES else _source_failed(there)
         here = self._cluster.run(self._sample, patience_seconds=patience_seconds(there))
         if here.sqlstate == TIMED_OUT:
             outcome = _not_compared("the cluster was busy")
-        elif here.sqlstate and not here.sqlstate.startswith((*_OF_DATA, *_PASSING, _WRITES)):
+        elif here.sqlstate and not here.sqlstate.startswith((*_DATA_SQLSTATES, *_TRANSIENT_SQLSTATES, _WRITES)):
             return _failed(here)
         elif not (here.sqlstate or there.is_whole or here.is_whole):
             outcome = _not_compared("the result is too large")
         elif not here.sqlstate and not self._difference(there, here):
             outcome = _SAME
-        elif excuse := self._excuse(there, relations := self._source.relations(self._sample)):
+        elif excuse := self._benign_reason(there, relations := self._source.relations(self._sample)):
             outcome = _not_compared(excuse)
         elif snapshots is None:
             return None
         else:
-            outcome = _failed(here) if here.sqlstate else self._beyond_ties(there, here)
+            outcome = _failed(here) if here.sqlstate else self._rule_out_ties(there, here)
             if outcome.verdict < Verdict.SLOWER:
                 return _on_equal_rows(outcome, relations, snapshots)
         return self._stopwatch.of_query(self._sample, there, here) or outcome
@@ -149,12 +149,12 @@ class Trial:
                 ignored.add(at + spread if stars and at > stars[0] else at)
         return difference(there, here, ordered=ties.is_ordered(self._select), ignored=ignored)
 
-    def _excuse(self, there: Answer, relations: list[Relation]) -> str:
+    def _benign_reason(self, there: Answer, relations: list[Relation]) -> str:
         """Return a reason why the results can differ even if the copy is correct, or "" if there is none."""
         if there.columns and {name for name, _ in there.columns} <= _LOCALE and "whereClause" in self._select:
             return ""
-        steady = [value for value in self._outputs if not self._varies(value)]
-        traits = self._traits.of(self._select | {"targetList": steady} if self._select else self._tree)
+        stable = [value for value in self._outputs if not self._varies(value)]
+        traits = self._traits.of(self._select | {"targetList": stable} if self._select else self._tree)
         if Trait.SERVER in traits or any(one.name.startswith(_CATALOGS) for one in relations):
             return "the result describes the server"
         keys = [key["SortBy"]["node"] for key in self._select.get("sortClause", ())]
@@ -168,22 +168,22 @@ class Trial:
             return "a vector index returns approximate results"
         return ""
 
-    def _beyond_ties(self, there: Answer, here: Answer) -> Outcome:
+    def _rule_out_ties(self, there: Answer, here: Answer) -> Outcome:
         """Decide the verdict for two results that differ on the same data, ruling out the clock and ties."""
-        again = self._source.run(self._sample)
-        if again.sqlstate or len(again.rows) != len(there.rows):
+        rerun = self._source.run(self._sample)
+        if rerun.sqlstate or len(rerun.rows) != len(there.rows):
             return _not_compared("the result depends on the clock")
-        if not (found := self._difference(there, here, again)):
+        if not (found := self._difference(there, here, rerun)):
             return _SAME
         old, keys = self._without_ties(self._source)
         if keys and there.heading == here.heading:
             first = self._source.run(old)
             second = self._cluster.run(self._without_ties(self._cluster)[0], patience_seconds=patience_seconds(first))
-            again = self._source.run(old)
-            if failure := first.message or second.message or again.message:
+            rerun = self._source.run(old)
+            if failure := first.message or second.message or rerun.message:
                 return _not_compared(f"its ties could not be broken: {failure}")
             if keys > 1 or self._has_ties(there, here, first):
-                found = self._difference(first, second, again)
+                found = self._difference(first, second, rerun)
         if found and Trait.HIDDEN_TIES in self._traits.of(self._tree):
             return _not_compared(f"a function may break ties arbitrarily: {found}")
         return Outcome(Verdict.DIFFERS, found) if found else _SAME
@@ -200,20 +200,20 @@ class Trial:
 
     def _without_ties(self, side: Side, *, backwards: bool = False) -> tuple[Sample, int]:
         tree = deepcopy(self._tree)
-        ties.open_views(tree, partial(side.view, self._sample))
+        ties.inline_views(tree, partial(side.view, self._sample))
         keys = ties.break_ties(tree, backwards=backwards, varies=self._varies)
         return self._sample._replace(text=deparse_statement(tree)), keys
 
 
-def _guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
+def _type_guesses(sample: Sample) -> Iterator[tuple[int, ...]]:
     """Yield guesses at the parameter types that the driver declared. Type 0 lets the server infer the type."""
-    looks = [
+    guessed = [
         next((oid for oid, look in _LOOKS.items() if re.fullmatch(look, value or "")), 0) for value in sample.parameters
     ]
-    if any(looks):
-        yield tuple(looks)
-    if not all(looks):
-        yield tuple(oid or oids.TEXT for oid in looks)
+    if any(guessed):
+        yield tuple(guessed)
+    if not all(guessed):
+        yield tuple(oid or oids.TEXT for oid in guessed)
 
 
 def _on_equal_rows(outcome: Outcome, relations: list[Relation], snapshots: Snapshots) -> Outcome:
@@ -235,12 +235,12 @@ def _not_compared(reason: str) -> Outcome:
     return Outcome(Verdict.NOT_COMPARED, reason)
 
 
-def _refused(there: Answer) -> Outcome:
+def _source_failed(there: Answer) -> Outcome:
     reason = "it takes too long on the source" if there.sqlstate == TIMED_OUT else "the source rejects it"
     return Outcome(Verdict.NOT_COMPARED, f"{reason}: {there.message}", there.sqlstate)
 
 
 def _failed(here: Answer) -> Outcome:
-    if here.sqlstate.startswith(_PASSING):
+    if here.sqlstate.startswith(_TRANSIENT_SQLSTATES):
         return _not_compared(f"the cluster was busy: {here.message}")
     return Outcome(Verdict.FAILS, here.message, here.sqlstate)

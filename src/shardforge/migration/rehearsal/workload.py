@@ -22,7 +22,7 @@ GREETING: Final = "SET application_name = 'shardforge migrate'"
 KINDS_MAX: Final = 20_000
 _SAMPLE_BYTES_MAX: Final = 256 << 20
 _SESSIONS_MAX: Final = 20_000
-_OF_TOOLS: Final = (
+_TOOL_PREFIXES: Final = (
     GREETING,
     "SET datestyle = ISO; SET intervalstyle = postgres; SET extra_float_digits = 3;",
     "SELECT pg_catalog.set_config('search_path', '', false)",
@@ -78,7 +78,7 @@ class Workload:
             self._sessions.pop(entry.session, None)
         elif found := _STATEMENT.match(entry.message):
             session, text = self._session(entry), entry.message[found.end() :]
-            if text.startswith(_OF_TOOLS) or entry.application in ("pg_dump", "shardforge migrate"):
+            if text.startswith(_TOOL_PREFIXES) or entry.application in ("pg_dump", "shardforge migrate"):
                 session.is_tool = bool(entry.session)
             elif not session.is_tool and session.database in ("", self._database):
                 try:
@@ -101,23 +101,23 @@ class Workload:
             return
         for statement in parse(text):
             settings = session.settings
-            if tried := session.follow(statement, parameters):
-                self._count(Sample(tried.strip(), parameters, session.user, settings))
+            if replayed := session.follow(statement, parameters):
+                self._count(Sample(replayed.strip(), parameters, session.user, settings))
         session.end_message()
 
     def _count(self, sample: Sample) -> None:
-        key, written = fingerprint(sample.text), repr(sample)
+        key, text = fingerprint(sample.text), repr(sample)
         if key is None:
             self.unreadable += 1
             return
-        fits = self._bytes + len(written) <= _SAMPLE_BYTES_MAX
+        fits = self._bytes + len(text) <= _SAMPLE_BYTES_MAX
         if key not in self.kinds and not (fits and len(self.kinds) < KINDS_MAX):
             self.left_out += 1
             return
         kind = self.kinds.setdefault(key, Kind())
         kind.calls += 1
-        if fits and kind.samples.setdefault(xxh3_64_intdigest(written.encode()), sample) is sample:
-            self._bytes += len(written)
+        if fits and kind.samples.setdefault(xxh3_64_intdigest(text.encode()), sample) is sample:
+            self._bytes += len(text)
             if len(kind.samples) > self._samples_max:
                 self._bytes -= len(repr(kind.samples.pop(max(kind.samples))))
 

@@ -26,11 +26,11 @@ from shardforge.txn.internal import transact
 
 async def check_boundary(catalog: CatalogStore, at: bytes) -> None:
     """Raise QueryError 22023 unless the columns of its index, or a stored key, prove that a boundary is safe."""
-    least = key_length(at, partial(_layout, catalog)).least
-    if len(at) <= least or await transact(catalog.coordinator, partial(_is_within_stored_key, at)):
+    min_length = key_length(at, partial(_layout, catalog)).least
+    if len(at) <= min_length or await transact(catalog.coordinator, partial(_is_within_stored_key, at)):
         return
-    hint = f"Split at {at[:least].hex()}, or at the key of a row."
-    if (key := _whole_key(catalog, at)) is not None:
+    hint = f"Split at {at[:min_length].hex()}, or at the key of a row."
+    if (key := _extended_key(catalog, at)) is not None:
         hint = f"Split at {key.hex()} to begin with that key, or at {prefix_end(key).hex()} to begin after it."
     raise QueryError("a shard boundary must not continue a key", "22023", hint=hint)
 
@@ -55,16 +55,16 @@ def cut_keys(catalog: CatalogStore | None, engine: Outline, span: Span) -> dict[
         version = engine.first(*mvcc.versions_of(at, b"\xff"))
         key = None if version is None else mvcc.key_of(version[0])
         if key is None or key == at or not at.startswith(key):
-            key = None if catalog is None else _whole_key(catalog, at)
+            key = None if catalog is None else _extended_key(catalog, at)
         if key is not None:
             found[at] = key
     return found
 
 
-def _whole_key(catalog: CatalogStore, at: bytes) -> bytes | None:
+def _extended_key(catalog: CatalogStore, at: bytes) -> bytes | None:
     """The key that a boundary extends, if the columns of its index reveal one."""
-    least, is_exact = key_length(at, partial(_layout, catalog))
-    return at[:least] if is_exact and least < len(at) else None
+    min_length, is_exact = key_length(at, partial(_layout, catalog))
+    return at[:min_length] if is_exact and min_length < len(at) else None
 
 
 def _layout(catalog: CatalogStore, table: int, index: int) -> Layout | None:

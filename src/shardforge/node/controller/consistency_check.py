@@ -27,7 +27,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.boundaries import cut_keys
 from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
-from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method
+from shardforge.rpc.calls import LONG_CALL_SECONDS, NOTHING, Calls, Method
 from shardforge.scheduler.waiting import shielded
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
@@ -37,7 +37,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Outline, Snapshot
 
-TAKE_SECONDS = 240.0
+DIGEST_SECONDS = 240.0
 """The timeout for computing a replica's digest, per gigabyte of its size, rounded up."""
 REFUSED_PAUSE_SECONDS = 0.05
 ARRIVE_SECONDS = 20.0
@@ -63,15 +63,15 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     bytes: int
 
 
-VERIFY = Method("verify", ShardId, dict[str, Any], PATIENT_SECONDS)
+VERIFY = Method("verify", ShardId, dict[str, Any], LONG_CALL_SECONDS)
 """Asks the controller, through any node, to compare one shard's replicas."""
-COMPARE = Method("verify.led", ShardId, dict[str, Any], PATIENT_SECONDS)
+COMPARE = Method("verify.led", ShardId, dict[str, Any], LONG_CALL_SECONDS)
 """Asks a shard's leader to compare the replicas."""
 WATCH = Method("digest.watch-blocks", Watch, NOTHING, 2.0)
 """Asks a node to snapshot a shard at a future index. Fails if that entry is already applied."""
 PREPARE = Method("digest.prepare", ShardId, NOTHING, 5.0)
 """Asks a node to flush a shard's engine, so that the checkpoint at the index delays the next entry only briefly."""
-TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
+TAKE = Method("digest.take", Watch, Digest, DIGEST_SECONDS)
 """Requests the digest of the snapshot."""
 
 
@@ -109,9 +109,9 @@ class Verification:
         self._leader = leader
         self._instance = instance
         self._kept: dict[ShardId, _Kept] = {}
-        self._turns: defaultdict[ShardId, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._shard_locks: defaultdict[ShardId, asyncio.Lock] = defaultdict(asyncio.Lock)
         calls.serve(VERIFY, self._on_verify)
-        calls.answer(COMPARE, self._led)
+        calls.answer(COMPARE, self._compare_as_leader)
         calls.answer(PREPARE, self._prepare)
         calls.answer(WATCH, self._watch)
         calls.answer(TAKE, self._take)
@@ -132,17 +132,17 @@ class Verification:
             raise ConsensusError(f"shard {shard} has no leader at present", hint="Try again in a moment.")
         return await self._calls.to(leader, COMPARE, shard)
 
-    async def _led(self, shard: ShardId) -> dict[str, Any]:
+    async def _compare_as_leader(self, shard: ShardId) -> dict[str, Any]:
         """Compare the replicas of a shard that this node leads. Also report its unsafe boundaries (`boundaries`)."""
         replica = self._host.find(shard)
         if replica is None or not replica.led_term:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
         instance, engine = self._instance(), Outline(replica.machine.engine)
         cut = cut_keys(None if instance is None else instance.catalog, engine, replica.descriptor.span)
-        found = await self._compare(replica) | {"cut": {at.hex(): key.hex() for at, key in cut.items()}}
-        if not found["equal"]:
-            log.error("replicas of shard %d differ at entry %d: %s", shard, found["index"], found)
-        return found
+        result = await self._compare(replica) | {"cut": {at.hex(): key.hex() for at, key in cut.items()}}
+        if not result["equal"]:
+            log.error("replicas of shard %d differ at entry %d: %s", shard, result["index"], result)
+        return result
 
     # ---- a member's part -------------------------------------------------------------------------
 
@@ -151,77 +151,77 @@ class Verification:
         if replica is not None and replica.machine.size_bytes >= Chooser(self._workers()).threshold("digest"):
             await flush_ahead(replica.machine, self._blocking)
 
-    async def _watch(self, wanted: Watch) -> None:
-        replica = self._host.find(wanted.shard)
+    async def _watch(self, watch: Watch) -> None:
+        replica = self._host.find(watch.shard)
         if replica is None or replica.failure is not None:
-            raise StorageError(f"shard {wanted.shard} has no working replica on node {self._host.node}")
-        kept = _Kept(wanted.index)
+            raise StorageError(f"shard {watch.shard} has no working replica on node {self._host.node}")
+        pending = _Kept(watch.index)
 
         def keep() -> None:
-            if not kept.state.done():
-                kept.state.set_result(replica.machine.engine.snapshot())
+            if not pending.state.done():
+                pending.state.set_result(replica.machine.engine.snapshot())
                 if workers := Chooser(self._workers()).choose("digest", replica.machine.size_bytes):
-                    kept.in_worker = begin_in_worker(replica.machine, workers)
+                    pending.in_worker = begin_in_worker(replica.machine, workers)
 
-        if not replica.machine.when_applied(wanted.index, keep):
-            raise StorageError(f"entry {wanted.index} is applied already", "55000")
-        self._let_go(wanted.shard)
-        self._kept[wanted.shard] = kept
-        asyncio.get_running_loop().call_later(_take_seconds(replica), lambda: self._let_go(wanted.shard, kept))
+        if not replica.machine.when_applied(watch.index, keep):
+            raise StorageError(f"entry {watch.index} is applied already", "55000")
+        self._let_go(watch.shard)
+        self._kept[watch.shard] = pending
+        asyncio.get_running_loop().call_later(_digest_seconds(replica), lambda: self._let_go(watch.shard, pending))
 
     def _let_go(self, shard: ShardId, only: _Kept | None = None) -> None:
-        kept = self._kept.get(shard)
-        if kept is not None and (only is None or kept is only):
+        pending = self._kept.get(shard)
+        if pending is not None and (only is None or pending is only):
             del self._kept[shard]
-            kept.close()
+            pending.close()
 
-    async def _take(self, wanted: Watch) -> Digest:
-        kept = self._kept.get(wanted.shard)
-        if kept is None or kept.index != wanted.index:
+    async def _take(self, watch: Watch) -> Digest:
+        pending = self._kept.get(watch.shard)
+        if pending is None or pending.index != watch.index:
             raise StorageError("the state to be digested is not kept any more", "55000")
-        del self._kept[wanted.shard]  # otherwise another check could close the snapshot while it is being read
+        del self._kept[watch.shard]  # otherwise another check could close the snapshot while it is being read
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
-                state = await shielded(kept.state)
-            return Digest(*await digest_of(state, kept.in_worker, self._blocking))
+                state = await shielded(pending.state)
+            return Digest(*await digest_of(state, pending.in_worker, self._blocking))
         except TimeoutError as error:
-            message = f"node {self._host.node} has not applied entry {wanted.index}"
+            message = f"node {self._host.node} has not applied entry {watch.index}"
             raise ConsensusError(message) from error
         finally:
-            kept.close()
+            pending.close()
 
     # ---- the leader's part --------------------------------------------------------------------------
 
     async def _compare(self, replica: Replica) -> dict[str, Any]:
         nodes = sorted(nodes_of(replica.group.members))
-        async with self._turns[replica.id]:  # a member holds only one snapshot per shard until it is taken
-            wanted, failed = await self._keep_states(replica, nodes)
-        living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
-        take = TAKE._replace(seconds=_take_seconds(replica))
-        digests = [self._calls.to(node, take, wanted) for node in living]
-        taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
+        async with self._shard_locks[replica.id]:  # a member holds only one snapshot per shard until it is taken
+            watch, failed = await self._take_snapshots(replica, nodes)
+        ready_nodes = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
+        take = TAKE._replace(seconds=_digest_seconds(replica))
+        digests = [self._calls.to(node, take, watch) for node in ready_nodes]
+        results = dict(zip(ready_nodes, await asyncio.gather(*map(_outcome, digests)), strict=True))
         members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
-        return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
+        return _compared(watch, {node: one for node, one in {**failed, **results}.items() if node in members})
 
-    async def _keep_states(self, replica: Replica, nodes: list[NodeId]) -> tuple[Watch, dict[NodeId, DatabaseError]]:
+    async def _take_snapshots(self, replica: Replica, nodes: list[NodeId]) -> tuple[Watch, dict[NodeId, DatabaseError]]:
         """Have the nodes take snapshots at one index. Returns that index, and the nodes that failed."""
-        wanted = Watch(replica.id, 0)
+        watch = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
         prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
         await asyncio.gather(*map(_outcome, prepared))
         for ahead in AHEAD:
-            wanted = Watch(replica.id, replica.group.last_index + ahead)
-            asked = [self._calls.to(node, WATCH, wanted) for node in nodes]
-            answers = await asyncio.gather(*map(_outcome, asked))
-            failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
+            watch = Watch(replica.id, replica.group.last_index + ahead)
+            calls = [self._calls.to(node, WATCH, watch) for node in nodes]
+            responses = await asyncio.gather(*map(_outcome, calls))
+            failed = {node: one for node, one in zip(nodes, responses, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):
                 break
-        await fill_log(replica, wanted.index)
-        return wanted, failed
+        await fill_log(replica, watch.index)
+        return watch, failed
 
 
-def _take_seconds(replica: Replica) -> float:
-    return TAKE_SECONDS * (1 + (replica.machine.size_bytes >> 30))
+def _digest_seconds(replica: Replica) -> float:
+    return DIGEST_SECONDS * (1 + (replica.machine.size_bytes >> 30))
 
 
 async def fill_log(replica: Replica, index: int) -> None:
@@ -243,27 +243,27 @@ async def _outcome[R](answer: Awaitable[R]) -> R | DatabaseError:
         return error
 
 
-def _compared(wanted: Watch, found: Mapping[NodeId, Digest | DatabaseError]) -> dict[str, Any]:
+def _compared(watch: Watch, results: Mapping[NodeId, Digest | DatabaseError]) -> dict[str, Any]:
     """Build one shard's result. The most common digest counts as correct, and the lowest node id breaks ties."""
-    digests = [one.digest for _, one in sorted(found.items()) if isinstance(one, Digest)]
-    usual = max(digests, key=digests.count, default="")
+    digests = [one.digest for _, one in sorted(results.items()) if isinstance(one, Digest)]
+    majority_digest = max(digests, key=digests.count, default="")
     replicas: list[dict[str, Any]] = []
-    for node, one in sorted(found.items()):
+    for node, one in sorted(results.items()):
         if isinstance(one, Digest):
-            told = {**asdict(one), "differs": one.digest != usual, "error": None}
+            fields = {**asdict(one), "differs": one.digest != majority_digest, "error": None}
         else:
-            told = {
+            fields = {
                 "digest": None,
                 "pairs": None,
                 "bytes": None,
                 "differs": False,
                 "error": one.message,
             }
-        replicas.append({"node": node, **told})
+        replicas.append({"node": node, **fields})
     return {
-        "id": wanted.shard,
-        "index": wanted.index,
+        "id": watch.shard,
+        "index": watch.index,
         "equal": len(set(digests)) <= 1,
-        "complete": len(digests) == len(found),
+        "complete": len(digests) == len(results),
         "replicas": replicas,
     }

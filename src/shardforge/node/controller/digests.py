@@ -21,7 +21,7 @@ from shardforge.storage.digest import Digester, Summary, replicated
 from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
 
-STRETCH_BYTES = 1 << 20
+BATCH_BYTES = 1 << 20
 """The bytes that one call on a thread digests."""
 PAUSE_SECONDS_MAX = 0.4
 """The longest that a replica stops applying log entries while its checkpoint is created.
@@ -46,14 +46,14 @@ async def on_threads(state: Snapshot, blocking: Blocking) -> Summary:
         for pair in state.scan(start, _END):
             pairs.append(pair)
             size += len(pair[0]) + len(pair[1])
-            if size >= STRETCH_BYTES:
+            if size >= BATCH_BYTES:
                 break
         digester.add(replicated(pairs))
-        return pairs[-1][0] + b"\x00" if size >= STRETCH_BYTES else None
+        return pairs[-1][0] + b"\x00" if size >= BATCH_BYTES else None
 
-    place: bytes | None = _START
-    while place is not None:
-        place = await off_loop(blocking, partial(stretch, place), "read a shard")
+    next_key: bytes | None = _START
+    while next_key is not None:
+        next_key = await off_loop(blocking, partial(stretch, next_key), "read a shard")
     return digester.summary()
 
 
@@ -90,10 +90,10 @@ async def _in_worker(
         async with await workers.take() as work:
             path = work.folder / "copy"
             await off_loop(work.blocking, partial(machine.engine.checkpoint, path), "read a shard")
-            is_still = not pause.done() or machine.log.last_index == index  # otherwise an entry may be half written
-            is_that_state = is_still and machine.applied == index and not machine.installing
+            is_quiescent = not pause.done() or machine.log.last_index == index  # otherwise an entry may be half written
+            is_at_index = is_quiescent and machine.applied == index and not machine.installing
             settle(pause, None)
-            if not is_that_state:
+            if not is_at_index:
                 return None
             await work.begin(DigestRequest(str(path)))
             found: Summary = await work.call("digest", kind=Summary)

@@ -30,10 +30,10 @@ from shardforge.cluster.members import (
     Member,
     decommissioned,
     drained,
-    former_selves,
     further,
     machines_ever,
     present,
+    previous_at_address,
     superseded,
     taken_out,
 )
@@ -73,7 +73,7 @@ ROUND_SECONDS = 0.5
 HURRY_SECONDS = 0.05
 STEP_SECONDS = 0.1
 """The interval between rounds while replicas are moving, because each step waits for a report."""
-SECONDS_A_SHARD = 0.0005
+SECONDS_PER_SHARD = 0.0005
 """The minimum interval between rounds, per shard, so that planning leaves the process time for its other work."""
 FILL_RATE = 500e6
 """The assumed rate at which a disk fills, in bytes per second: several times what writers can achieve."""
@@ -98,7 +98,7 @@ class ClusterController:
         clock: Clock,
         leaders: ShardLeaders,
         settings: Settings,
-        give_way: Callable[[NodeId], None],
+        transfer_meta: Callable[[NodeId], None],
     ) -> None:
         host, stored = store.host, ControllerRows(store, clock)
         self._live = live
@@ -121,27 +121,27 @@ class ClusterController:
         self._authority = store.services.authority
         self._clock = clock
         self._settings = settings
-        self._balanced_at = self._asked_at = self._stepped_at = -math.inf
+        self._balanced_at = self._polled_at = self._stepped_at = -math.inf
         self._watched: set[NodeId] = set()
         """The nodes whose next report a move or transfer is waiting for."""
-        self._give_way = give_way
+        self._transfer_meta = transfer_meta
         self.began = self.now()
         self.health = Health()
         self.usage = Usage(self.began)
         down_after = live.now.replication.down_after_sec
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
-        self._unheard: set[NodeId] = set()
+        self._unresponsive: set[NodeId] = set()
         """The nodes that did not respond to the last poll."""
         self._troubles = Troubles()
-        self._repairs_told: dict[NodeId, list[str]] = {}
-        self._roomless_told: set[NodeId] = set()
+        self._reported_repairs: dict[NodeId, list[str]] = {}
+        self._reported_roomless: set[NodeId] = set()
         self._names_refused: set[tuple[NodeId, str]] = set()
         self._term = stored.term
         self._changing = asyncio.Lock()
-        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._poll_tasks: dict[NodeId, asyncio.Task[None]] = {}
         self._changed = asyncio.Event()
         self.lull = IdleSkipper(BALANCE_SECONDS + 2 * ROUND_SECONDS)
-        self._lulled = False
+        self._skipped_round = False
         """Whether the last round skipped planning because the cluster was idle."""
         host.listen(self._on_change)
 
@@ -168,7 +168,7 @@ class ClusterController:
 
     def _on_change(self, _replica: Replica) -> None:
         if self._host.disk.full and not self._authority.full and self._host.alone:
-            self._look_for_room(self.shards())  # at once: rejected writers will ask for the reason
+            self._check_disk_space(self.shards())  # at once: rejected writers will ask for the reason
         self.wake()
 
     def wake(self) -> None:
@@ -203,8 +203,8 @@ class ClusterController:
         unstored = self._raiser.version if self._raiser.version > stored else None
         await self._put(*([] if self.members else first), version=unstored)
         [own] = [member for member in self.members if member.id == self._host.node]
-        here = self._peering.locality
-        await self._put(replace(own, address=address, version=version, locality=here))
+        locality = self._peering.locality
+        await self._put(replace(own, address=address, version=version, locality=locality))
         await self._name(own.id, self.config.cluster.node_name)
         await self._publish()
         self.event(f"{self._label(own.id)} serves")
@@ -229,12 +229,12 @@ class ClusterController:
         observers = [member.id for member in present(self.members) if member.observer]
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
         machines = {member.id: member.machine for member in present(self.members) if member.machine}
-        ever = machines_ever(self.members)
+        peak_machines = machines_ever(self.members)
         names = {member.id: member.name for member in present(self.members) if member.name}
-        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever, names=names)
+        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, peak_machines, names=names)
         raiser = self._raiser
         self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
-        self._ask_all()  # immediately: leaders need a new node's address to respond to it
+        self._poll_all()  # immediately: leaders need a new node's address to respond to it
         await self._peering.keep()
         self._changed.set()
 
@@ -243,7 +243,7 @@ class ClusterController:
         async with self._changing:
             member = request.member(self.members, self._clock.wall_us(), self._raiser.needed)
             gone = superseded(self.members, member)
-            former = former_selves(self.members, member) if request.run else []
+            former = previous_at_address(self.members, member) if request.run else []
             forgotten = [row for one in former for row in taken_out(self.members, one)]
             # A node that listens on a wildcard address may have just learned its own address from the new node's.
             own = [replace(one, address=self._peering.address()) for one in self.members if one.id == self._host.node]
@@ -260,14 +260,14 @@ class ClusterController:
         """Start draining a node. It leaves when it has no replicas. Raises QueryError, ConsensusError."""
         async with self._changing:
             alive = self.sight().alive
-            await self._take_out(drained(self.members, node, self._factor, alive))
+            await self._mark_draining(drained(self.members, node, self._factor, alive))
         self.event(f"{self._label(node)} is leaving")
 
     async def decommission(self, node: NodeId) -> None:
         """Remove a node that is permanently lost. Raises QueryError, ConsensusError."""
         async with self._changing:
             sight = self.sight()
-            await self._take_out(decommissioned(self.members, node, self._factor, sight))
+            await self._mark_draining(decommissioned(self.members, node, self._factor, sight))
         self.event(f"{self._label(node)} is decommissioned")
 
     async def _name(self, node: NodeId, name: str) -> None:
@@ -285,7 +285,7 @@ class ClusterController:
     def _label(self, node: NodeId) -> str:
         return label(node, next((member.name for member in self.members if member.id == node), ""))
 
-    async def _take_out(self, member: Member) -> None:
+    async def _mark_draining(self, member: Member) -> None:
         await self._put(*taken_out(self.members, member))
 
     # ---- node state ------------------------------------------------------------------------------
@@ -303,46 +303,46 @@ class ClusterController:
         """The current state of the nodes, for placement."""
         excluded, use = self._peering.link_watch.set_aside, self.usage.processes
         sight = self._troubles.for_placement(self.sight(), self.liveness.down_after)
-        return View(self.members, sight, self._factor, self._full(), use, excluded, self.roomless())
+        return View(self.members, sight, self._factor, self._full_nodes(), use, excluded, self.roomless())
 
     def roomless(self) -> set[NodeId]:
         """The nodes whose open file limit leaves no room for another replica."""
         found = {node for node, report in self.reports.items() if report.shard_room == 0}
         return found | ({self._host.node} if self._host.shard_room == 0 else set())
 
-    def _full(self) -> set[NodeId]:
+    def _full_nodes(self) -> set[NodeId]:
         """The nodes whose disks are full."""
         found = {node for node, report in self.reports.items() if report.pressure >= Pressure.FULL}
         return found | ({self._host.node} if self._host.space.pressure is Pressure.FULL else set())
 
-    def _look_for_room(self, sights: Iterable[ShardOverview]) -> None:
+    def _check_disk_space(self, sights: Iterable[ShardOverview]) -> None:
         """Reject writes that add data while any shard lacks a majority of voters with free disk space."""
-        full = self._full()
+        full = self._full_nodes()
         self._authority.lacks_space = self._host.lacks_space() or any(
             report.pressure for report in self.reports.values()
         )
-        stuck = any(
-            2 * sum(node not in full for node in sight.members.voters) <= len(sight.members.voters) for sight in sights
+        lacks_quorum = any(
+            2 * sum(node not in full for node in shard.members.voters) <= len(shard.members.voters) for shard in sights
         )
         nodes = ", ".join(map(str, sorted(full)))
-        words = f"the disks of nodes {nodes} are full" if len(full) > 1 else f"the disk of node {nodes} is full"
-        reason = words if stuck else ""
+        message = f"the disks of nodes {nodes} are full" if len(full) > 1 else f"the disk of node {nodes} is full"
+        reason = message if lacks_quorum else ""
         if reason != self._authority.full:
             self._authority.full = reason
             self.event(f"{reason}: only reads and deletes are allowed" if reason else "there is room for writes again")
 
-    def _ask_all(self) -> None:
-        self._asked_at = self.now()
-        self._ask_some(member.id for member in present(self.members))
+    def _poll_all(self) -> None:
+        self._polled_at = self.now()
+        self._poll_nodes(member.id for member in present(self.members))
 
-    def _ask_some(self, nodes: Iterable[NodeId]) -> None:
+    def _poll_nodes(self, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
-            if node != self._host.node and node not in self._asking:
-                self._asking[node] = self.tasks.spawn(self._ask(node), f"ask-{node}")
+            if node != self._host.node and node not in self._poll_tasks:
+                self._poll_tasks[node] = self.tasks.spawn(self._ask(node), f"ask-{node}")
 
     async def _report_of(self, node: NodeId) -> NodeReport:
         """Poll a node, and poll it again immediately if the address book has changed meanwhile."""
-        last = None if node in self._unheard else self.reports.get(node)
+        last = None if node in self._unresponsive else self.reports.get(node)
         while True:
             book = self._peering.book
             report = await self._peering.report_from(node, last)
@@ -355,29 +355,29 @@ class ClusterController:
             if node not in self.reports or self.reports[node].pressure != report.pressure:
                 self._changed.set()
             self.reports[node] = report
-            self._unheard.discard(node)
+            self._unresponsive.discard(node)
             self.liveness.hear(node, self.now())
             await self._note(report)
         except DatabaseError as error:
-            self._unheard.add(node)
+            self._unresponsive.add(node)
             log.debug("node %d does not answer: %s", node, error)
         finally:
-            del self._asking[node]
+            del self._poll_tasks[node]
 
-    async def tick_now(self) -> Problems:
+    async def poll_now(self) -> Problems:
         """Poll every node now and return the replicas' problems, since the last reports may predate a restart."""
-        self._ask_all()
-        asked = dict(self._asking)
-        if asked:
-            await asyncio.wait(asked.values(), timeout=TICK_SECONDS)
-        sights = self.shards()
-        self._look_after(sights, self._told(), self.now())
-        found = {shard: dict(problems) for shard, problems in self.health.problems.items()}
-        silent = self._unheard | {node for node, task in asked.items() if not task.done()}
-        for sight in sights:
+        self._poll_all()
+        polls = dict(self._poll_tasks)
+        if polls:
+            await asyncio.wait(polls.values(), timeout=TICK_SECONDS)
+        overviews = self.shards()
+        self._check_health(overviews, self._told(), self.now())
+        result = {shard: dict(problems) for shard, problems in self.health.problems.items()}
+        silent = self._unresponsive | {node for node, task in polls.items() if not task.done()}
+        for sight in overviews:
             for node in silent & sight.nodes:
-                found.setdefault(sight.descriptor.id, {}).setdefault(node, SILENT)
-        return found
+                result.setdefault(sight.descriptor.id, {}).setdefault(node, SILENT)
+        return result
 
     async def _note(self, report: NodeReport) -> None:
         """Update the row of a node whose address, version, locality or name has changed."""
@@ -411,23 +411,23 @@ class ClusterController:
     async def run(self) -> None:
         """Poll the nodes whose reports are due, and run one round."""
         self._changed.clear()
-        if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
-            self._ask_all()
-        self._ask_some(sorted(self._watched))
-        if awaited := [task for node, task in self._asking.items() if node in self._watched]:
+        if self.now() >= self._polled_at + self._poll_interval() - HURRY_SECONDS:
+            self._poll_all()
+        self._poll_nodes(sorted(self._watched))
+        if awaited := [task for node, task in self._poll_tasks.items() if node in self._watched]:
             await asyncio.wait(awaited, timeout=STEP_SECONDS)
         await self._round()
         await self._raise_version()
 
     async def _wait(self) -> None:
-        if not self._lulled or self._changed.is_set():
-            await self._clock.sleep(min(self._pause(), SECONDS_A_SHARD * len(self.map.shards)))
-        due = self._asked_at + self._pause() - self.now()
+        if not self._skipped_round or self._changed.is_set():
+            await self._clock.sleep(min(self._poll_interval(), SECONDS_PER_SHARD * len(self.map.shards)))
+        due = self._polled_at + self._poll_interval() - self.now()
         with suppress(TimeoutError):
             async with asyncio.timeout(min(due, STEP_SECONDS) if self._watched else due):
                 await self._changed.wait()
 
-    def _pause(self) -> float:
+    def _poll_interval(self) -> float:
         """The polling interval in seconds. It is shorter if writers could fill another node's disk in that time."""
         left = [one.free_bytes for one in self.reports.values() if one.disk_bytes and one.pressure < Pressure.FULL]
         return max(HURRY_SECONDS, min([ROUND_SECONDS, *(free / FILL_RATE for free in left)]))
@@ -444,7 +444,7 @@ class ClusterController:
         said = [one for report in self._told().values() for one in report.shards if one.shard == shard and one.lead]
         return max(said, key=lambda one: one.term).lead if said else None
 
-    def sight_of(self, shard: ShardId) -> ShardOverview:
+    def overview_of(self, shard: ShardId) -> ShardOverview:
         """Return one shard. Raises QueryError 42704, or ConsensusError if it has not been reported yet."""
         self.map.find(shard)
         for sight in self.shards():
@@ -452,45 +452,45 @@ class ClusterController:
                 return sight
         raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
 
-    def _idle_state(self, told: Mapping[NodeId, NodeReport]) -> object:
+    def _idle_state(self, reports: Mapping[NodeId, NodeReport]) -> object:
         """Return a value that stays the same while a round would have nothing new to do.
 
         None while work is in progress.
         """
         if self._host.slumber is None or self.history.moving() or self.history.transfers or self.map.busy:
             return None
-        return [essence(one) for one in told.values()], self.sight(), self.members, self._troubles, self.config
+        return [essence(one) for one in reports.values()], self.sight(), self.members, self._troubles, self.config
 
     async def _round(self) -> None:
-        now, told, shards = self.now(), self._told(), self.map.shards
+        now, reports, shards = self.now(), self._told(), self.map.shards
         self.liveness.down_after = self.config.replication.down_after_sec
         self.liveness.listen(now)
-        self._look_at_links(now)
-        self._lulled = self.lull.skips(now, self._idle_state(told))
-        if self._lulled:
+        self._check_links(now)
+        self._skipped_round = self.lull.skips(now, self._idle_state(reports))
+        if self._skipped_round:
             return
-        sights = {sight.descriptor.id: sight for sight in overview(shards, told, self.usage, self.health.problems)}
-        whole = self.map.whole and len(sights) == len(shards)
-        processes = {node: told[node].use for node in self.sight().alive if node in told}
+        sights = {sight.descriptor.id: sight for sight in overview(shards, reports, self.usage, self.health.problems)}
+        all_known = self.map.whole and len(sights) == len(shards)
+        processes = {node: reports[node].use for node in self.sight().alive if node in reports}
         self.usage.note(processes, {shard: sight.measured for shard, sight in sights.items()}, now)
-        self._look_after(sights.values(), told, now)
-        self._look_for_room(sights.values())
+        self._check_health(sights.values(), reports, now)
+        self._check_disk_space(sights.values())
         hurried = now - self._stepped_at < BALANCE_SECONDS
         view, reshaped = self.view(), self.map.busy
-        for node in sorted(view.roomless - self._roomless_told):
+        for node in sorted(view.roomless - self._reported_roomless):
             self.event(f"{no_room([node]).message}. {REMEDY}")
-        self._roomless_told = set(view.roomless)
+        self._reported_roomless = set(view.roomless)
         pending = dict(self.history.transfers)
         known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard from all nodes yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
         due |= len(shards) == 2  # the only data shard moves to the controller's node at once
-        balancing = whole and due and not self._troubles.links  # or data would move during a cut, and back after it
+        balancing = all_known and due and not self._troubles.links  # or data would move during a cut, and back after it
         if balancing:
             self._balanced_at = now
             self.history.keep(sights)
         states = [one.state._replace(occupied=True) if n in reshaped else one.state for n, one in sights.items()]
         plan = plan_of(view, states, self.history, self.settings, now, balancing=balancing)
-        if plan.goals or not whole or not self.usage.steady:
+        if plan.goals or not all_known or not self.usage.steady:
             self.lull.end()
         self.moves.tick(sights)
         for move in plan.moves:
@@ -498,38 +498,38 @@ class ClusterController:
         for transfer, began in self.history.transfers.items():
             if pending.get(transfer) != began:
                 self.hand_over(transfer)
-        handed = {transfer.shard for transfer in plan.transfers}
-        if META_SHARD in handed:
+        transferring = {transfer.shard for transfer in plan.transfers}
+        if META_SHARD in transferring:
             return
-        damaged = {node: report.damaged for node, report in told.items()}
-        mended = await self._replacer.tick(view, sights, damaged, self.health.working)
-        waiting = handed | mended | reshaped
+        damaged = {node: report.damaged for node, report in reports.items()}
+        repairing = await self._replacer.tick(view, sights, damaged, self.health.working)
+        waiting = transferring | repairing | reshaped
         steps = [(sights[n], goal) for n, goal in plan.goals.items() if n not in waiting and not self.moves.busy(n)]
         if await self._keeper.step(steps, view, now) or self.history.transfers.keys() - pending.keys():
             self._stepped_at, hurried = now, True
         watched = {sights[shard].leader for shard in plan.goals} | {one.target for one in self.history.transfers}
         self._watched = {node for node in view.sight.alive if hurried and node in watched}
-        steady = {n: one for n, one in sights.items() if (n in mended or n not in plan.goals) and not one.changing}
+        steady = {n: one for n, one in sights.items() if (n in repairing or n not in plan.goals) and not one.changing}
         await self._tend({n: one for n, one in sights.items() if n not in reshaped}, steady)
-        if whole and not reshaped:
-            await self._let_leave(sights)
+        if all_known and not reshaped:
+            await self._finish_drains(sights)
 
     def hand_over(self, transfer: Transfer) -> None:
         """Transfer a shard's leadership. For the meta shard, the target becomes the controller."""
         if transfer.shard == META_SHARD:
-            self._give_way(transfer.target)
+            self._transfer_meta(transfer.target)
         else:
             self.moves.hand_over(transfer)
 
-    def _look_at_links(self, now: float) -> None:
+    def _check_links(self, now: float) -> None:
         """Record events for cut links and sick nodes, and keep nodes behind a cut from being declared down."""
         watch = self._peering.link_watch
         before, self._troubles = self._troubles, Troubles(watch.links.faults(), watch.health.sick, watch.health.ailing)
-        self.liveness.hear_of(watch.unreached, now)
+        self.liveness.record_indirect_contact(watch.unreached, now)
         for clause in self._troubles.news_since(before):
             self.event(clause)
 
-    def _look_after(self, sights: Iterable[ShardOverview], told: Mapping[NodeId, NodeReport], now: float) -> None:
+    def _check_health(self, overviews: Iterable[ShardOverview], told: Mapping[NodeId, NodeReport], now: float) -> None:
         """Check the health of all replicas, and record changes as events."""
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
@@ -543,44 +543,44 @@ class ClusterController:
                 voters_of(sight.members),
                 {node: one for node, one in replicas.get(sight.descriptor.id, {}).items() if node in sight.nodes},
             )
-            for sight in sights
+            for sight in overviews
         }
         for change in self.health.tick(groups, self.sight().alive, now):
             self.event(change)
         for node, report in told.items():
-            before, self._repairs_told[node] = self._repairs_told.get(node, []), report.repaired
+            before, self._reported_repairs[node] = self._reported_repairs.get(node, []), report.repaired
             known = len(before) if report.repaired[: len(before)] == before else 0  # the node has restarted
             for what in report.repaired[known:]:
                 self.event(f"node {node}: {what}")
 
     async def _tend(self, sights: Mapping[ShardId, ShardOverview], steady: Mapping[ShardId, ShardOverview]) -> None:
         """Have nodes create their missing replicas, and delete those that `steady` or merged shards do not need."""
-        holdings, ended = self._holdings(), self.map.heirs
-        await self._keeper.make_missing([sight for shard, sight in sights.items() if shard not in ended], holdings)
+        holdings, merged = self._holdings(), self.map.heirs
+        await self._keeper.create_missing([sight for shard, sight in sights.items() if shard not in merged], holdings)
         for node, held in holdings.items():
-            if dropped := await self._keeper.remove_spare(node, held, steady, ended):
+            if dropped := await self._keeper.remove_surplus(node, held, steady, merged):
                 self._forget(dropped, node)
 
     def _forget(self, shards: Collection[ShardId], node: NodeId) -> None:
         """Drop a node's reports of the replicas that it was asked to remove, and keep its other reports."""
         report = self.reports.get(node)
         if report is not None:
-            rest = [one for one in report.shards if one.shard not in shards]
+            remaining = [one for one in report.shards if one.shard not in shards]
             damaged = {shard: why for shard, why in report.damaged.items() if shard not in shards}
-            self.reports[node] = replace(report, shards=rest, damaged=damaged, edition=0)
+            self.reports[node] = replace(report, shards=remaining, damaged=damaged, edition=0)
 
     def _holdings(self) -> dict[NodeId, set[ShardId]]:
         """The shards held by this node and by each node that has responded recently."""
         now, slow = self.now(), self._troubles.slow_disks()  # a request to such a node would stall the round
-        asked = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS} - slow
+        responsive = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS} - slow
         others = {
             node: {*(shard.shard for shard in report.shards), *report.damaged}
             for node, report in self.reports.items()
-            if node in asked
+            if node in responsive
         }
         return others | {self._host.node: {*(replica.id for replica in self._host.replicas), *self._host.lost}}
 
-    async def _let_leave(self, sights: Mapping[ShardId, ShardOverview]) -> None:
+    async def _finish_drains(self, overviews: Mapping[ShardId, ShardOverview]) -> None:
         """Mark a draining node as left once no shard needs it and it has deleted its replicas.
 
         The first process of a machine leaves last, because the whole machine stops with it.
@@ -591,7 +591,7 @@ class ClusterController:
             for member in [one for one in self.members if one.id in known]:
                 if member.state != DRAINING or self._holdings().get(member.id) or further(self.members, member.id):
                     continue
-                if not any(member.id in nodes_of(shard.members) for shard in sights.values()):
+                if not any(member.id in nodes_of(shard.members) for shard in overviews.values()):
                     await self._put(replace(member, state=LEFT))
                     self.reports.pop(member.id, None)
                     self.liveness.forget(member.id)

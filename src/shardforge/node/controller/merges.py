@@ -38,31 +38,31 @@ class ShardMerger:
         self._host = host
         self._controller = controller
         self._clock = clock
-        self._lull = IdleSkipper()
+        self._idle_skipper = IdleSkipper()
         self._small_since: dict[Neighbours, float] = {}
         self._attempts: dict[Neighbours, int] = {}
 
     async def merge(self, left: ShardId) -> ShardId:
         """Merge the following shard into `left` now, and return its id. Raises QueryError, ConsensusError."""
         controller = self._controller
-        ended = await controller.map.merge(left, self._is_needed)
-        controller.event(f"shard {ended} is merged: it is a part of shard {left}")
-        controller.usage.forget(ended)
+        absorbed = await controller.map.merge(left, self._should_abort)
+        controller.event(f"shard {absorbed} is merged: it is a part of shard {left}")
+        controller.usage.forget(absorbed)
         controller.rest(left)
-        return ended
+        return absorbed
 
     def disks(self) -> dict[NodeId, Space]:
         """The disk space of each node that has a disk."""
         spaces = {node: report.space for node, report in self._controller.reports.items()}
         return {node: space for node, space in (spaces | {self._host.node: self._host.space}).items() if space.total}
 
-    def _is_needed(self, shard: ShardId) -> bool:
+    def _should_abort(self, shard: ShardId) -> bool:
         """Whether a merge should give way: the shard lacks a replica, has a corrupt one, or is low on disk space."""
         controller, disks = self._controller, self.disks()
-        sight = controller.sight_of(shard)
-        is_whole = controller.view().is_fully_placed(sight.state)
+        overview = controller.overview_of(shard)
+        is_placed = controller.view().is_fully_placed(overview.state)
         is_damaged = any(shard in report.damaged for report in controller.reports.values())
-        return not is_whole or is_damaged or any(disks[node].pressure for node in sight.nodes & disks.keys())
+        return not is_placed or is_damaged or any(disks[node].pressure for node in overview.nodes & disks.keys())
 
     def job(self) -> Job:
         """The job that merges shards."""
@@ -70,7 +70,7 @@ class ShardMerger:
 
     async def _wait(self) -> None:
         await self._clock.sleep(ROUND_SECONDS)
-        while self._lull.skips(self._controller.now(), self._controller.lull.since):
+        while self._idle_skipper.skips(self._controller.now(), self._controller.lull.since):
             await self._clock.sleep(ROUND_SECONDS)
 
     async def _round(self) -> None:
@@ -88,7 +88,7 @@ class ShardMerger:
         if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:
             self._small_since.clear()
             return None
-        view, shards = controller.view(), [sight.state for sight in controller.shards()]
+        view, shards = controller.view(), [overview.state for overview in controller.shards()]
         if not controller.map.whole or len(shards) < len(known):
             return None
         busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.is_fully_placed(one)}

@@ -51,19 +51,19 @@ def overview(
     shards: Iterable[ShardDescriptor], reports: Mapping[NodeId, NodeReport], usage: Usage, problems: Problems
 ) -> list[ShardOverview]:
     """Build a view of each reported shard from its newest leader, or else from the replica that has applied most."""
-    told: dict[ShardId, list[tuple[NodeId, ShardReport]]] = {}
+    by_shard: dict[ShardId, list[tuple[NodeId, ShardReport]]] = {}
     for node, report in reports.items():
         for one in report.shards:
-            told.setdefault(one.shard, []).append((node, one))
+            by_shard.setdefault(one.shard, []).append((node, one))
     found = []
     for shard in shards:
-        if said := told.get(shard.id):
-            node, best = max(said, key=lambda one: (one[1].lead == one[0], one[1].term, one[1].applied))
+        if replica_reports := by_shard.get(shard.id):
+            node, best = max(replica_reports, key=lambda one: (one[1].lead == one[0], one[1].term, one[1].applied))
             leader = node if best.lead == node else None
             rate, own_share, _ = usage.shards.get(shard.id, ShardUse())
             user, unwell = usage.user(shard.id), frozenset(problems.get(shard.id, ()))
             state = ShardState(shard.id, best.members, leader, best.bytes, rate, own_share, user, best.occupied, unwell)
-            state = state._replace(copied_bytes=sum(one.copied_bytes for _, one in said))
+            state = state._replace(copied_bytes=sum(one.copied_bytes for _, one in replica_reports))
             log = best.term, best.applied, best.last, best.match
             found.append(ShardOverview(shard, state, *log, best.changing or not leader, best.tidying, best.use))
     return found

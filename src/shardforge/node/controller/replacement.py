@@ -15,7 +15,7 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import Protocol
 
-from shardforge.cluster.goal import nodes_of, vote_for, without
+from shardforge.cluster.goal import nodes_of, promote_learner, without
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.placement import View
 from shardforge.errors import DatabaseError
@@ -60,45 +60,45 @@ class ReplicaReplacer:
         Returns the shards that the planner must leave alone in this round: those with a corrupt replica, except any to
         which the planner must add a voter before the corrupt one can be removed.
         """
-        found: dict[ShardId, dict[NodeId, str]] = {}
+        by_shard: dict[ShardId, dict[NodeId, str]] = {}
         for node, shards in damaged.items():
             for shard, reason in shards.items():
-                found.setdefault(shard, {})[node] = reason
-        mended = set(found)
-        for shard, nodes in found.items():
-            sight = sights.get(shard)
-            if sight is None or sight.leader is None or sight.changing:
+                by_shard.setdefault(shard, {})[node] = reason
+        repairing = set(by_shard)
+        for shard, nodes in by_shard.items():
+            overview = sights.get(shard)
+            if overview is None or overview.leader is None or overview.changing:
                 continue
-            reasons = {node: reason for node, reason in sorted(nodes.items()) if node in nodes_of(sight.members)}
-            voters = sight.members.voters
-            if sight.leader not in reasons and not view.can_spare_a_voter(sight.state):
+            reasons = {node: reason for node, reason in sorted(nodes.items()) if node in nodes_of(overview.members)}
+            voters = overview.members.voters
+            if overview.leader not in reasons and not view.can_spare_a_voter(overview.state):
                 reasons = {node: reason for node, reason in reasons.items() if node not in voters}
                 if nodes.keys() <= set(voters):
-                    mended.remove(shard)
+                    repairing.remove(shard)
             if reasons:
-                await self._step(sight, sight.leader, reasons, set(working.get(shard, ())))
-        return mended
+                await self._step(overview, overview.leader, reasons, set(working.get(shard, ())))
+        return repairing
 
     async def _step(
         self, shard: ShardOverview, leader: NodeId, reasons: Mapping[NodeId, str], working: set[NodeId]
     ) -> None:
         """Make an intact replica the leader, then remove a corrupt one. If none is intact, none is removed."""
-        number, whole = shard.descriptor.id, working - reasons.keys()
-        heirs = [voter for voter in whole if voter in shard.members.voters]
+        shard_id, intact = shard.descriptor.id, working - reasons.keys()
+        candidates = [voter for voter in intact if voter in shard.members.voters]
         if leader not in reasons:
             node = next(iter(reasons))
             change = without(shard.members, node, working)
-            event = f"shard {number}: the replica on node {node} is damaged and will be made anew: {reasons[node]}"
-        elif heirs:
-            heir = max(heirs, key=lambda voter: (shard.match.get(voter, 0), -voter))
-            self._supervisor.event(f"shard {number}: node {leader} has damaged files: {reasons[leader]}")
-            self._supervisor.hand_over(Transfer(number, leader, heir))
+            event = f"shard {shard_id}: the replica on node {node} is damaged and will be made anew: {reasons[node]}"
+        elif candidates:
+            successor = max(candidates, key=lambda voter: (shard.match.get(voter, 0), -voter))
+            self._supervisor.event(f"shard {shard_id}: node {leader} has damaged files: {reasons[leader]}")
+            self._supervisor.hand_over(Transfer(shard_id, leader, successor))
             return
         else:
-            change = vote_for(shard.members, whole, shard.match, shard.last)
-            event = f"shard {number}: node {leader} has damaged files, so a learner is promoted: {reasons[leader]}"
+            change = promote_learner(shard.members, intact, shard.match, shard.last)
+            event = f"shard {shard_id}: node {leader} has damaged files, so a learner is promoted: {reasons[leader]}"
         try:
-            if change is not None and await self._leaders.change(leader, number, shard.members, change):
+            if change is not None and await self._leaders.change(leader, shard_id, shard.members, change):
                 self._supervisor.event(event)
         except DatabaseError as error:
-            log.debug("shard %d keeps its damaged replica for now: %s", number, error)
+            log.debug("shard %d keeps its damaged replica for now: %s", shard_id, error)

@@ -54,22 +54,22 @@ class ReplicaKeeper:
 
     async def step(self, goals: Iterable[tuple[ShardOverview, Goal]], view: View, now: float) -> bool:
         """Take each shard's next step toward its goal, concurrently. Returns whether any step was taken."""
-        self._taken = {shard: taken for shard, taken in self._taken.items() if now - taken[1] < REPEAT_SECONDS}
+        self._taken = {shard: recent for shard, recent in self._taken.items() if now - recent[1] < REPEAT_SECONDS}
         steps = []
         for shard, goal in goals:
             step = next_step(shard.members, goal, shard.match, shard.last, view.willing(shard.nodes))
-            taken = self._taken.get(shard.descriptor.id)
-            if step and shard.leader and not shard.changing and (taken is None or taken[0] != step):
+            recent = self._taken.get(shard.descriptor.id)
+            if step and shard.leader and not shard.changing and (recent is None or recent[0] != step):
                 self._taken[shard.descriptor.id] = step, now
                 steps.append(self._take(shard, shard.leader, step))
         return any(await asyncio.gather(*steps))
 
-    async def _take(self, sight: ShardOverview, leader: NodeId, step: Step) -> bool:
-        shard = sight.descriptor
+    async def _take(self, overview: ShardOverview, leader: NodeId, step: Step) -> bool:
+        shard = overview.descriptor
         try:
             for node in step.create:
                 await self._create(shard, node)
-            if await self._leaders.change(leader, shard.id, sight.members, step.change):
+            if await self._leaders.change(leader, shard.id, overview.members, step.change):
                 self._event(f"shard {shard.id}: {described(step.change)}")
                 return True
         except DatabaseError as error:
@@ -79,20 +79,20 @@ class ReplicaKeeper:
     async def _create(self, descriptor: ShardDescriptor, node: NodeId) -> None:
         await self._calls.to(node, CREATE, [replace(descriptor, voters=())])
 
-    async def make_missing(self, sights: Iterable[ShardOverview], holdings: Mapping[NodeId, set[ShardId]]) -> None:
+    async def create_missing(self, overviews: Iterable[ShardOverview], holdings: Mapping[NodeId, set[ShardId]]) -> None:
         """Create an empty replica on each member of a shard that has none. `holdings` lists the shards on each node.
 
         A member misses a split's child shard if it caught up on the parent from a snapshot taken after the split.
         """
-        for sight in sights:
-            for node in sorted(sight.nodes):
-                if node in holdings and sight.descriptor.id not in holdings[node]:
+        for overview in overviews:
+            for node in sorted(overview.nodes):
+                if node in holdings and overview.descriptor.id not in holdings[node]:
                     try:
-                        await self._create(sight.descriptor, node)
+                        await self._create(overview.descriptor, node)
                     except DatabaseError as error:
-                        log.debug("node %d has no shard %d yet: %s", node, sight.descriptor.id, error)
+                        log.debug("node %d has no shard %d yet: %s", node, overview.descriptor.id, error)
 
-    async def remove_spare(
+    async def remove_surplus(
         self,
         node: NodeId,
         held: set[ShardId],
@@ -104,16 +104,16 @@ class ReplicaKeeper:
         Returns the shards that the node now counts as not holding. These include replicas that a disk error kept it
         from deleting, so that a node with a broken disk can still leave the cluster.
         """
-        gone = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
-        gone += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]
+        drops = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
+        drops += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]
         try:
-            if gone:
-                await self._calls.to(node, DROP, gone)
+            if drops:
+                await self._calls.to(node, DROP, drops)
         except DatabaseError as error:
             log.debug("node %d keeps replicas for now: %s", node, error)
             if error.sqlstate not in DISK_FAILURES:
                 return set()
-        return {drop.shard for drop in gone}
+        return {drop.shard for drop in drops}
 
     async def _spare(self, shard: ShardOverview, node: NodeId) -> Drop | None:
         """Return the request to delete a replica, if its group's leader confirms that the node is not a member."""

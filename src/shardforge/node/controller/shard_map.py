@@ -71,8 +71,8 @@ class ShardMap:
         self._leaders = leaders
         self._leader_of = leader_of
         self._next_id = 0
-        self._writing = asyncio.Lock()
-        self._working: dict[ShardId, asyncio.Task[Any]] = {}
+        self._write_lock = asyncio.Lock()
+        self._operations: dict[ShardId, asyncio.Task[Any]] = {}
         self.tasks = Tasks()
         self._lull = IdleSkipper()
         self._listed: tuple[int, list[ShardDescriptor]] = (0, [])
@@ -96,14 +96,14 @@ class ShardMap:
     @property
     def busy(self) -> set[ShardId]:
         """The shards that are being split or merged."""
-        return set(self._working)
+        return set(self._operations)
 
     def is_merging(self, shard: ShardId) -> bool:
         """Whether a shard is part of a merge in progress.
 
         A split would have to wait for it, perhaps for many minutes.
         """
-        return shard in self._working and any(row.merging and shard in _concerned(row) for row in self.rows.values())
+        return shard in self._operations and any(row.merging and shard in _concerned(row) for row in self.rows.values())
 
     @property
     def heirs(self) -> dict[ShardId, ShardId]:
@@ -133,34 +133,34 @@ class ShardMap:
     def job(self) -> Job:
         """The job that keeps the rows up to date."""
         backoff = RETRY_SECONDS, TICK_SECONDS
-        return Job("shard map", Lifetime.CONTROLLER, self.keep_up, self._wait, at_once=True, backoff=backoff)
+        return Job("shard map", Lifetime.CONTROLLER, self.reconcile_rows, self._wait, at_once=True, backoff=backoff)
 
     async def _wait(self) -> None:
         client, settled = self._client, self.whole and all(row.is_decided for row in self.rows.values())
-        if self._working or not settled:
+        if self._operations or not settled:
             self._lull.end()
         await self._clock.sleep(TICK_SECONDS if settled else RETRY_SECONDS)
         while self._lull.skips(client.now(), (still := client.host.stillness) and (still, client.router.generation)):
             await self._clock.sleep(TICK_SECONDS)
 
-    async def keep_up(self) -> None:
+    async def reconcile_rows(self) -> None:
         """Start resolving unfinished splits and merges, and write the rows that are missing or out of date."""
-        doubtful = self.busy
+        unresolved = self.busy
         for row in [row for row in self.rows.values() if not row.is_decided]:
-            if doubtful.isdisjoint(_concerned(row)):
+            if unresolved.isdisjoint(_concerned(row)):
                 _ = self._begin(_concerned(row), partial(self._settle, row))
-            doubtful.update(_concerned(row))
+            unresolved.update(_concerned(row))
         for shard in self.shards:
             known = self.rows.get(shard.id)
-            if known and not known.ended and known.epoch != shard.epoch and shard.id not in doubtful:
-                _ = self._begin([shard.id], partial(self._correct, shard.id))
+            if known and not known.ended and known.epoch != shard.epoch and shard.id not in unresolved:
+                _ = self._begin([shard.id], partial(self._refresh_row, shard.id))
         if not self.whole:
             self._seed()
             await self._client.locate()
         elif any(shard.id not in self.rows for shard in self.shards):
             await self.write([])
 
-    async def _correct(self, shard: ShardId) -> None:
+    async def _refresh_row(self, shard: ShardId) -> None:
         """Ask the shard for its descriptor, because either its row or the router is out of date."""
         await self.write([row_of(await self._order(shard, BeginMerge(await self._stored.attempt())))])
         await self._client.locate()
@@ -170,9 +170,9 @@ class ShardMap:
 
         A sticky boundary, which an operator created and automatic merges do not remove, stays sticky.
         """
-        async with self._writing:
+        async with self._write_lock:
             new = {shard.id: row_of(shard) for shard in self.shards if shard.id not in self.rows}
-            new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}
+            new |= {row.id: shardmap.carry_sticky(row, self.rows.get(row.id)) for row in rows}
             values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
             deleted = dict.fromkeys(map(shardmap.shard_key, gone))
             self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # the commit may fail yet apply
@@ -186,15 +186,15 @@ class ShardMap:
 
         def ended(_task: asyncio.Task[T]) -> None:
             for shard in shards:
-                del self._working[shard]
+                del self._operations[shard]
 
         task = self.tasks.spawn(work(), "shard map")
         task.add_done_callback(ended)
-        self._working |= dict.fromkeys(shards, task)
+        self._operations |= dict.fromkeys(shards, task)
         return task
 
     async def _reshape[T](self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        while earlier := [self._working[shard] for shard in shards if shard in self._working]:
+        while earlier := [self._operations[shard] for shard in shards if shard in self._operations]:
             await asyncio.wait(earlier)
         if any(not row.is_decided and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
             raise ConsensusError(f"an earlier split or merge of shard {shards[0]} is unresolved", hint="Try again.")
@@ -264,10 +264,10 @@ class ShardMap:
 
     async def split(self, shard: ShardId, at: bytes, *, sticky: bool = False) -> ShardId:
         """Split a shard at a key, and return the new shard, which has the upper part. Raises QueryError 22023."""
-        self.check_divisible(shard)
+        self.check_splittable(shard)
         return await self._reshape([shard], partial(self._split, shard, at, sticky=sticky))
 
-    def check_divisible(self, shard: ShardId) -> None:
+    def check_splittable(self, shard: ShardId) -> None:
         """Raise QueryError 42704 if there is no such shard, and 0A000 for the meta shard."""
         if self.find(shard).id == META_SHARD:
             raise QueryError("the meta shard is never split", "0A000")
@@ -301,7 +301,7 @@ class ShardMap:
         await self._reshape([left, right.id], partial(self._merge, left, right.id, is_needed))
         return right.id
 
-    async def _merge(self, left: ShardId, right: ShardId, is_needed: Callable[[ShardId], bool]) -> None:
+    async def _merge(self, left: ShardId, right: ShardId, should_abort: Callable[[ShardId], bool]) -> None:
         # Clear leftovers under a separate attempt number, or a duplicate call could clear part of the new copy.
         clearing, attempt = await self._stored.attempt(), await self._stored.attempt()
         low, high = await self._order(left, BeginMerge(clearing)), await self._order(right, BeginMerge(attempt))
@@ -309,15 +309,15 @@ class ShardMap:
             raise ConsensusError(f"shard {left} was split or merged meanwhile", hint="Try again.")
         await self._order(left, Absorb(clearing, high.span, True, ()))
         await self._order(left, BeginMerge(attempt))
-        await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt, is_needed))
+        await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt, should_abort))
 
     async def _absorb(
-        self, left: ShardDescriptor, right: ShardDescriptor, attempt: int, is_needed: Callable[[ShardId], bool]
+        self, left: ShardDescriptor, right: ShardDescriptor, attempt: int, should_abort: Callable[[ShardId], bool]
     ) -> ShardDescriptor:
         page, until = None, self._client.now() + PATIENCE_SECONDS
         try:
             while not (page := await self._copy(left.id, right.id, attempt, page, is_sealed=False)).is_complete:
-                if self._client.now() > until and (is_needed(left.id) or is_needed(right.id)):
+                if self._client.now() > until and (should_abort(left.id) or should_abort(right.id)):
                     raise ConsensusError(f"shard {left.id} or {right.id} needs a repair or room", hint="Try again.")
             merge = await self.ask(right.id, SEAL, (right.id, attempt, left.epoch + 1))
             await self._copy_rest(left.id, right.id, attempt, page)

@@ -58,12 +58,12 @@ class ShardMoves:
     async def move(self, shard: ShardId, source: NodeId, target: NodeId) -> None:
         """Move a replica, and wait until the move has finished. Raises QueryError, ConsensusError."""
         controller, move = self._controller, Move(shard, source, target)
-        state = controller.sight_of(shard).state
+        state = controller.overview_of(shard).state
         check_move(controller.view(), state, move, self._node, controller.history.moving())
-        self._asked[move] = over = asyncio.get_running_loop().create_future()
+        self._asked[move] = finished = asyncio.get_running_loop().create_future()
         controller.history.asked.append(move)
         controller.wake()
-        if not await shielded(over):
+        if not await shielded(finished):
             raise ConsensusError(
                 f"shard {shard} did not move: its nodes or the controller changed meanwhile",
                 "55000",
@@ -74,8 +74,8 @@ class ShardMoves:
         """Start spreading the given shards, or all, evenly. Returns the numbers of moves and leader transfers."""
         controller, history = self._controller, self._controller.history
         chosen = [one.state for one in controller.shards() if only is None or one.descriptor.id in only]
-        under_way = {move.shard: move for move in history.asked} | history.under_way
-        moves, transfers = scattering(controller.view(), chosen, under_way, controller.settings.balance.small_bytes)
+        in_progress = {move.shard: move for move in history.asked} | history.under_way
+        moves, transfers = scattering(controller.view(), chosen, in_progress, controller.settings.balance.small_bytes)
         history.asked += moves
         for transfer in transfers:
             history.transfers[transfer] = controller.now()
@@ -86,10 +86,10 @@ class ShardMoves:
 
     def tick(self, sights: Mapping[ShardId, ShardOverview]) -> None:
         """Notify the callers whose moves have ended."""
-        on_their_way = self._controller.history.moving()
-        for move in [move for move in self._asked if move.shard not in on_their_way]:
-            sight = sights.get(move.shard)
-            self._asked.pop(move).set_result(sight is not None and move.target in sight.members.voters)
+        moving = self._controller.history.moving()
+        for move in [move for move in self._asked if move.shard not in moving]:
+            overview = sights.get(move.shard)
+            self._asked.pop(move).set_result(overview is not None and move.target in overview.members.voters)
 
     # ---- leaderships -----------------------------------------------------------------------------
 

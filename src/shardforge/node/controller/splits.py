@@ -20,7 +20,7 @@ from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
 from shardforge.cluster.size_limit import LowestLimit, size_limit
 from shardforge.cluster.splitpoint import before_filling
-from shardforge.cluster.work import is_beyond, overloaded
+from shardforge.cluster.work import exceeds_max_load, overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardOverview
@@ -40,9 +40,9 @@ AGAIN_SECONDS = 3.0
 RETRY_SECONDS = 0.2
 CHANGED_SHARE = 0.1
 """The relative change in size after which a shard is surveyed for a split key again, if the last survey found none."""
-BY_HAND_SECONDS = 600.0
+MANUAL_WAIT_SECONDS = 600.0
 """How long a manual split waits for large transactions."""
-SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
+SPLIT_SECONDS = MANUAL_WAIT_SECONDS + SURVEY.seconds + CUT.seconds + 60
 """The maximum duration of a manual split."""
 BUSY_TICKS = 4
 """A shard is split after it has been overloaded for this many rounds. Each round without overload subtracts one."""
@@ -52,7 +52,7 @@ FIRST_BUSY_TICKS = 15
 It is higher because the first split makes cross-shard commits necessary from then on, which a short burst does not
 justify.
 """
-AHEAD_AGAIN_SECONDS = 60.0
+PRESPLIT_BACKOFF_SECONDS = 60.0
 """How long splitting ahead of a restore is disabled after a failure. Each attempt may delay the restore by seconds."""
 _ANY_SIZE = 1 << 60
 
@@ -69,16 +69,16 @@ class ShardSplitter:
         self._controller = controller
         self._map = controller.map
         self._clock = clock
-        self._lull = IdleSkipper()
+        self._idle_skipper = IdleSkipper()
         self._busy: dict[ShardId, int] = {}
         """The number of rounds for which each shard has been overloaded."""
-        self._rests: dict[ShardId, float] = {}
-        self._futile: dict[ShardId, int] = {}
+        self._retry_at: dict[ShardId, float] = {}
+        self._unsplittable: dict[ShardId, int] = {}
         """For each shard that a survey could not split, its size at that time.
 
         Such a shard holds a single row, or mostly deleted data.
         """
-        self._ahead_not_before = 0.0
+        self._presplit_retry_at = 0.0
         self._limits, self._lowest_limit = LowestLimit(), _ANY_SIZE
 
     @property
@@ -92,31 +92,31 @@ class ShardSplitter:
 
     async def _wait(self) -> None:
         await self._clock.sleep(ROUND_SECONDS)
-        while not self._busy and self._lull.skips(self._controller.now(), self._controller.lull.since):
+        while not self._busy and self._idle_skipper.skips(self._controller.now(), self._controller.lull.since):
             await self._clock.sleep(ROUND_SECONDS)
 
     async def run(self) -> None:
         """Split the shards that are too large or too busy."""
         now = self._controller.now()
-        self._rests = {shard: until for shard, until in self._rests.items() if until > now}
+        self._retry_at = {shard: until for shard, until in self._retry_at.items() if until > now}
         while large := self._first_too_large(limit := self._size_limit()):
-            await self._try(large.state.id, self._by_size(large.state, limit))
-        shards = [sight.state for sight in self._controller.shards()]
+            await self._try(large.state.id, self._split_for_size(large.state, limit))
+        shards = [overview.state for overview in self._controller.shards()]
         for busy in self._too_busy(shards):
-            is_ordered = is_beyond(busy, shards, self._controller.config.sharding.max_shard_load)
-            await self._try(busy.id, self._by_load(busy, is_ordered=is_ordered))
+            exceeds_max = exceeds_max_load(busy, shards, self._controller.config.sharding.max_shard_load)
+            await self._try(busy.id, self._split_for_load(busy, is_ordered=exceeds_max))
 
     async def _try(self, shard: ShardId, work: Awaitable[None]) -> None:
         try:
             await work
         except DatabaseError as error:
-            self._rests[shard] = self._controller.now() + AGAIN_SECONDS
+            self._retry_at[shard] = self._controller.now() + AGAIN_SECONDS
             log.info("shard %d is not split now: %s", shard, error)
 
     def _size_limit(self) -> int:
         """The size in bytes above which a shard is split."""
         controller = self._controller
-        shards = [sight.state for sight in controller.shards()]
+        shards = [overview.state for overview in controller.shards()]
         disks = {node: space.total for node, space in controller.merging.disks().items()}
         every = shards if self._map.whole and len(shards) == len(self._map.shards) else []
         limit = size_limit(controller.view(), every, _ANY_SIZE, disks)
@@ -132,20 +132,20 @@ class ShardSplitter:
         return min(self._size_limit(), self._lowest_limit)
 
     def _first_too_large(self, limit: int) -> ShardOverview | None:
-        return next((sight for sight in self._controller.shards() if self._too_large(sight, limit)), None)
+        return next((overview for overview in self._controller.shards() if self._too_large(overview, limit)), None)
 
-    def _too_large(self, sight: ShardOverview, limit: int) -> bool:
-        shard, size = sight.state.id, sight.state.size_bytes
+    def _too_large(self, overview: ShardOverview, limit: int) -> bool:
+        shard, size = overview.state.id, overview.state.size_bytes
         if (
             shard == META_SHARD
             or size <= limit
-            or sight.tidying
-            or shard in self._rests
+            or overview.tidying
+            or shard in self._retry_at
             or self._map.is_merging(shard)
-            or self._without_room(sight.state)
+            or self._without_room(overview.state)
         ):
             return False
-        return abs(size - self._futile.get(shard, 0)) >= size * CHANGED_SHARE
+        return abs(size - self._unsplittable.get(shard, 0)) >= size * CHANGED_SHARE
 
     def _without_room(self, shard: ShardState) -> set[NodeId]:
         return self._controller.roomless() & nodes_of(shard.members)
@@ -153,21 +153,21 @@ class ShardSplitter:
     def _too_busy(self, shards: Sequence[ShardState]) -> list[ShardState]:
         found = overloaded(self._controller.view(), shards, self._controller.config.sharding.max_shard_load)
         found = [shard for shard in found if not self._without_room(shard)]
-        calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
-        self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
+        decayed = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
+        self._busy = decayed | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
         ticks = BUSY_TICKS if len(shards) > 2 else FIRST_BUSY_TICKS
-        waiting = {*self._rests, *self._controller.history.under_way, *filter(self._map.is_merging, self._busy)}
+        waiting = {*self._retry_at, *self._controller.history.under_way, *filter(self._map.is_merging, self._busy)}
         return [one for one in found if self._busy[one.id] >= ticks and not one.occupied and one.id not in waiting]
 
-    async def _by_size(self, shard: ShardState, limit: int) -> None:
+    async def _split_for_size(self, shard: ShardState, limit: int) -> None:
         balance = await self._map.ask(shard.id, SURVEY, shard.id)
         if balance.total <= limit / 2 or not balance.at:
-            self._futile[shard.id] = shard.size_bytes
+            self._unsplittable[shard.id] = shard.size_bytes
             return
-        self._futile.pop(shard.id, None)
+        self._unsplittable.pop(shard.id, None)
         await self._split(shard.id, balance.at)
 
-    async def _by_load(self, shard: ShardState, *, is_ordered: bool) -> None:
+    async def _split_for_load(self, shard: ShardState, *, is_ordered: bool) -> None:
         del self._busy[shard.id]
         found = await self._map.ask(shard.id, FORECAST, shard.id)
         if found.pays(is_ordered=is_ordered):
@@ -181,14 +181,14 @@ class ShardSplitter:
         """Split the shard that will receive the announced rows, if they would overfill it. This is best effort."""
         first = marks[0][0] if marks else b""
         shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
-        if shard is None or shard.id == META_SHARD or self._controller.now() < self._ahead_not_before:
+        if shard is None or shard.id == META_SHARD or self._controller.now() < self._presplit_retry_at:
             return
         at = before_filling(marks, *shard.span.bounds, self._size_limit())
         try:
             if at is not None and not self._map.is_merging(shard.id):
                 await self._split(shard.id, at)
         except DatabaseError as error:
-            self._ahead_not_before = self._controller.now() + AHEAD_AGAIN_SECONDS
+            self._presplit_retry_at = self._controller.now() + PRESPLIT_BACKOFF_SECONDS
             log.info("shard %d is not split before its rows come: %s", shard.id, error)
 
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
@@ -200,11 +200,11 @@ class ShardSplitter:
         controller, began = self._controller, self._controller.now()
         while True:
             try:
-                self._map.check_divisible(shard)
+                self._map.check_splittable(shard)
                 key = (await self._map.ask(shard, SURVEY, shard)).at
             except ConsensusError:  # a leader change is brief
                 occupied = any(one.state.id == shard and one.state.occupied for one in controller.shards())
-                if controller.now() - began > (BY_HAND_SECONDS if occupied else AGAIN_SECONDS):
+                if controller.now() - began > (MANUAL_WAIT_SECONDS if occupied else AGAIN_SECONDS):
                     raise
                 await self._clock.sleep(RETRY_SECONDS)
                 continue
@@ -214,7 +214,7 @@ class ShardSplitter:
 
     async def _split(self, shard: ShardId, at: bytes, *, sticky: bool = False, why: str = "") -> ShardId:
         controller = self._controller
-        if controller.roomless() and (nodes := self._without_room(controller.sight_of(shard).state)):
+        if controller.roomless() and (nodes := self._without_room(controller.overview_of(shard).state)):
             raise no_room(nodes)
         child = await self._map.split(shard, at, sticky=sticky)
         controller.event(f"shard {shard} is split{why}: shard {child} has its upper part")
@@ -223,5 +223,5 @@ class ShardSplitter:
             controller.history.release(shard)
         else:
             controller.rest(shard, child)
-        await controller.tick_now()  # the last reports have the size before the split
+        await controller.poll_now()  # the last reports have the size before the split
         return child

@@ -48,9 +48,9 @@ class Supervisor:
         leaders: ShardLeaders,
         settings: Settings,
         founders: Founders,
-        give_way: Callable[[NodeId], None],
+        transfer_meta: Callable[[NodeId], None],
     ) -> None:
-        """`settings` limit the moves. `give_way` transfers the meta shard's leadership."""
+        """`settings` limit the moves. `transfer_meta` transfers the meta shard's leadership."""
         self.controller: ClusterController | None = None
         """The controller, once it has loaded the members."""
         self._live = live
@@ -60,8 +60,8 @@ class Supervisor:
         self._leaders = leaders
         self._settings = settings
         self._founders = founders
-        self._give_way = give_way
-        self._begun: ClusterController | None = None
+        self._transfer_meta = transfer_meta
+        self._created: ClusterController | None = None
         """The controller, including while it is still loading the members."""
         self._broken = asyncio.Event()
 
@@ -81,8 +81,8 @@ class Supervisor:
         await self._end()
         self._broken.clear()
         log.info("this node leads the meta shard, and is the controller")
-        self._begun = controller = ClusterController(
-            self._live, self._peering, self._store, self._clock, self._leaders, self._settings, self._give_way
+        self._created = controller = ClusterController(
+            self._live, self._peering, self._store, self._clock, self._leaders, self._settings, self._transfer_meta
         )
         founders, address, release = self._founders, self._peering.address(), self._peering.release
         await controller.begin(founders.addresses, address, release, founders.observers, founders.machines)
@@ -91,6 +91,6 @@ class Supervisor:
             _ = self._store.host.jobs.start(replace(part.job(), stop_owner=self._broken.set), controller.tasks)
 
     async def _end(self) -> None:
-        controller, self._begun, self.controller = self._begun, None, None
+        controller, self._created, self.controller = self._created, None, None
         if controller is not None:
             await controller.close()

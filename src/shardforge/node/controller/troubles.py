@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from shardforge.cluster.links import Link, in_words
+from shardforge.cluster.links import Link, describe_faults
 from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.sickness import Cause, Symptom
 from shardforge.ids import NodeId
@@ -36,7 +36,7 @@ class Troubles(NamedTuple):
 
     def news_since(self, before: Troubles) -> list[str]:
         """Describe the problems that have started, changed or ended since `before`."""
-        news = in_words({link: cut for link, cut in self.links.items() if cut and not before.links.get(link)})
+        news = describe_faults({link: cut for link, cut in self.links.items() if cut and not before.links.get(link)})
         if before.links and not self.links:
             news.append("no link between running nodes is cut any more")
         causes = {node: one.cause for node, one in before.sick.items()}  # packet loss may first look like latency

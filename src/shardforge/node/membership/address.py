@@ -81,8 +81,8 @@ class AddressAnnouncer:
         unheard = True
         while True:
             await self._address.find(self._peering.book)
-            await self._claimant.note_place()
-            if unheard or self._peering.unasked_seconds > UNASKED_SECONDS:
+            await self._claimant.persist_address()
+            if unheard or self._peering.seconds_since_poll > UNASKED_SECONDS:
                 states = await self._announce()
                 unheard = not any(states)
                 if LEFT in states:
@@ -96,8 +96,8 @@ class AddressAnnouncer:
 
     async def _find_members(self) -> None:
         """Look for members at the seed addresses, in case all of them have moved at once."""
-        answers, _ = await survey(asking(self._network), self._seeds)
-        for address, one in answers.items():
+        responses, _ = await survey(asking(self._network), self._seeds)
+        for address, one in responses.items():
             is_member = one.cluster_id == self._network.cluster_id and one.node in self._network.nodes
             if is_member and one.claim >= self._network.claims.known.get(one.node, 0):
                 self._network.set_address(one.node, address, unless_connected=True)

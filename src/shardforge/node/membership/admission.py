@@ -30,7 +30,7 @@ from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.invitation import Invitation, invite
-from shardforge.node.membership.join import JOIN, Admission, JoinRequest, key_needed
+from shardforge.node.membership.join import JOIN, Admission, JoinRequest, key_required_error
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
@@ -66,7 +66,7 @@ class AdmissionService:
         self._peering = peering
         self._keyring = keyring
         self._controller = controller
-        network.serve_strangers(JOIN.name, self.on_stranger)
+        network.serve_strangers(JOIN.name, self.on_join_request)
         peering.calls.serve(JOIN, self._admit)
         peering.calls.serve(IS_OPEN, self._is_open)
 
@@ -81,12 +81,12 @@ class AdmissionService:
         from_here = replace(invitation, member=self._address(), cluster_id=self._identity.cluster_id)
         return await invite(self._network, from_here, key.secret)
 
-    async def on_stranger(self, standing: TrustLevel, body: bytes) -> bytes:
+    async def on_join_request(self, standing: TrustLevel, body: bytes) -> bytes:
         """Handle a join request from a node that is not a member yet."""
         request = replace(unpack(body, JoinRequest), proven=standing >= TrustLevel.PROVEN)
         if request.proven and request.machine == self._identity.node_id:
             request = replace(request, address=_on_host_of(self._address(), request.address))
-        if not request.proven and self._security.require_cluster_key and self._is_closed_here(request):
+        if not request.proven and self._security.require_cluster_key and self._requires_authentication(request):
             raise _key_needed(request)  # the controller may have a different configuration, or an older release
         before = self._keyring.key
         admission = await self._peering.calls.to_controller(JOIN, request)
@@ -96,7 +96,7 @@ class AdmissionService:
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
 
-    def _is_closed_here(self, request: JoinRequest) -> bool:
+    def _requires_authentication(self, request: JoinRequest) -> bool:
         """Whether this node's configuration or address book makes joining require authentication.
 
         False implies that all nodes, including the joining one, are on loopback.
@@ -110,7 +110,7 @@ class AdmissionService:
     async def _is_open(self, _nothing: None) -> bool:
         return not self._security.tls_ca and not self._security.require_cluster_key
 
-    def _admits_unproven(self, request: JoinRequest) -> bool:
+    def _admits_unauthenticated(self, request: JoinRequest) -> bool:
         if self._security.tls_ca:
             # With mutual TLS every request was sent with a certificate, even one that an older node forwarded.
             return not self._security.mixed_tls
@@ -122,10 +122,10 @@ class AdmissionService:
         reports = (controller.reports.get(member.id) for member in present(controller.members))
         if any(report is not None and report.is_exposed for report in reports):
             return False
-        return not self._is_closed_here(request) and not instance.catalog.has_passwords
+        return not self._requires_authentication(request) and not instance.catalog.has_passwords
 
     async def _admit(self, request: JoinRequest) -> Admission:
-        if not (request.proven or self._admits_unproven(request)):
+        if not (request.proven or self._admits_unauthenticated(request)):
             raise _key_needed(request)
         if self._keyring.key.required and self._security.require_cluster_key and not request.takes_key:
             raise ConsensusError("the node's release has no cluster keys", "55000", hint="Install a newer version.")
@@ -156,20 +156,20 @@ class AdmissionService:
             )
 
 
-def _on_host_of(first: str, further: str) -> str:
+def _on_host_of(first: str, address: str) -> str:
     """Return the address of an additional process of this machine, using the host of the machine's first process.
 
     This replaces only a loopback host, which is all that a process knows if it listens on a wildcard address.
     """
     host, _ = split_address(first)
-    if beyond_loopback([further]) or is_loopback(host) or is_wildcard(host):
-        return further
-    return join_address(host, int(further.rpartition(":")[2] or 0))
+    if beyond_loopback([address]) or is_loopback(host) or is_wildcard(host):
+        return address
+    return join_address(host, int(address.rpartition(":")[2] or 0))
 
 
 def _key_needed(request: JoinRequest) -> NetworkError:
     log.warning("a node that calls itself %r was not admitted: it has no cluster key", request.address[:200])
-    return key_needed()
+    return key_required_error()
 
 
 def _not_controlling() -> ConsensusError:

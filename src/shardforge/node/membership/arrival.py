@@ -75,12 +75,12 @@ class Arrival:
         claims, invited = network.claims, self._invitations.are_taken
         return Presence(self._run, seeds, observer, *ids, members, claims.own, invited, claims.born_us)
 
-    async def _on_who(self, standing: TrustLevel, _body: bytes) -> bytes:
+    async def _on_who(self, trust_level: TrustLevel, _body: bytes) -> bytes:
         """Describe this node to a caller of `WHO`.
 
         Only nodes that have no cluster yet compare seed lists, so a member hides its list from unauthenticated callers.
         """
-        is_hidden = standing is TrustLevel.UNKNOWN and bool(self._network.cluster_id)
+        is_hidden = trust_level is TrustLevel.UNKNOWN and bool(self._network.cluster_id)
         return pack(self._presence([] if is_hidden else self._seeds))
 
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
@@ -156,8 +156,8 @@ class Arrival:
             raise NetworkError("an invitation has a malformed address", "08P01") from None
         return await self._join([member], invitation.node)
 
-    async def _join(self, members: Sequence[str], wanted: int = 0) -> NodeIdentity:
+    async def _join(self, members: Sequence[str], requested_id: int = 0) -> NodeIdentity:
         if self._local.machine is None:  # a machine's other processes use the key of its first one
             self._check_proof()
         await self._address.locate(members)
-        return await self._local.join(members, self._address(), wanted)
+        return await self._local.join(members, self._address(), requested_id)

@@ -36,17 +36,17 @@ def asking(network: Endpoint) -> Ask:
 
 async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presence], dict[str, DatabaseError]]:
     """Probe the addresses concurrently. Returns the responses and the errors, by address."""
-    answers: dict[str, Presence] = {}
+    responses: dict[str, Presence] = {}
     failures: dict[str, DatabaseError] = {}
 
     async def ask_one(address: str) -> None:
         try:
-            answers[address] = unpack(await ask(address), Presence)
+            responses[address] = unpack(await ask(address), Presence)
         except DatabaseError as error:
             failures[address] = error
 
     await asyncio.gather(*map(ask_one, sorted(addresses)))
-    return answers, failures
+    return responses, failures
 
 
 async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
@@ -55,10 +55,10 @@ async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
     A node that is in its own seed list waits indefinitely. A node that is not in the list raises NetworkError after
     `JOIN_SECONDS`. Either kind raises if all the other seeds reject it.
     """
-    deadline, told = clock.monotonic_ns() + JOIN_SECONDS * 1e9, ""
+    deadline, logged = clock.monotonic_ns() + JOIN_SECONDS * 1e9, ""
     while True:
-        answers, failures = await survey(ask, own.seeds)
-        decision = decide(own, answers)
+        responses, failures = await survey(ask, own.seeds)
+        decision = decide(own, responses)
         if not decision.awaited:
             return decision
         reasons = "; ".join(sorted({error.message for error in failures.values()}))
@@ -66,13 +66,13 @@ async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
         if refusals and len(refusals) == len(own.seeds) - bool(decision.listed):
             raise refusals[0]
         if not decision.listed and clock.monotonic_ns() > deadline:
-            raise nobody_answers(reasons or decision.awaited)
-        if told != (told := f"{decision.awaited}{reasons and f' ({reasons})'}"):
-            log.warning("this node waits for its cluster: %s", told)
+            raise unreachable_cluster_error(reasons or decision.awaited)
+        if logged != (logged := f"{decision.awaited}{reasons and f' ({reasons})'}"):
+            log.warning("this node waits for its cluster: %s", logged)
         await clock.sleep(PAUSE_SECONDS)
 
 
-def nobody_answers(why: object) -> NetworkError:
+def unreachable_cluster_error(why: object) -> NetworkError:
     """Build the error for a node that gives up joining."""
     return NetworkError(
         f"no node of the cluster could be reached to admit this one: {why}",

@@ -29,7 +29,7 @@ from shardforge.node.logs import NodeLogs
 from shardforge.node.membership.discovery import JOIN_SECONDS
 from shardforge.node.membership.join import PAUSE_SECONDS, Admission, JoinRequest, join
 from shardforge.node.membership.outdated import check_may_join, check_may_skip_versions
-from shardforge.node.membership.record import SupersededError, name_of_files, read_record, write_record
+from shardforge.node.membership.record import SupersededError, files_identity, read_record, write_record
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.node.reports import AddressBook
 from shardforge.ports import Blocking
@@ -38,10 +38,10 @@ from shardforge.shard.disk.files import metadata_of
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import Files
-from shardforge.storage.join_token import forget_token, kept_token
+from shardforge.storage.join_token import load_or_store_token, remove_token
 from shardforge.storage.layout import ClusterIdentity, DataDirectory, NodeIdentity
-from shardforge.storage.lost_identity import make_identity_anew
-from shardforge.storage.process_folders import further_folders, number_of, require_whole
+from shardforge.storage.lost_identity import rebuild_identity
+from shardforge.storage.process_folders import additional_folders, number_of, require_single_process
 from shardforge.txn.hosts import files_in_memory
 from shardforge.versions import NEWEST, ClusterVersion, VersionState
 
@@ -120,11 +120,11 @@ class LocalIdentity:
         """Lock the disk and return the node's identity, or None if it must ask other nodes. Raises DatabaseError."""
         self.network, self.blocking = network, blocking
         network.cluster_version = lambda: self.disk.version.version
-        known, record = await self._open_known(), read_record(self.disk)
+        known, record = await self._load_identity(), read_record(self.disk)
         if record.superseded:
             raise SupersededError(record.superseded)
         if self._environment.siblings is None and self.directory is not None:
-            require_whole(self.directory.path, self._files)
+            require_single_process(self.directory.path, self._files)
         network.claims.own, network.claims.holds = record.claim, known is None
         self._show("" if known is None else known.cluster_id)
         await self._update_format()
@@ -141,7 +141,7 @@ class LocalIdentity:
             replace(key, required=key.required and required) if required or cluster_id else ClusterKey()
         )
 
-    async def keep_key(self, key: ClusterKey) -> None:
+    async def persist_key(self, key: ClusterKey) -> None:
         """Persist a cluster key, and then start using it."""
         disk = self.disk
         if isinstance(disk, MemoryDisk):
@@ -151,17 +151,17 @@ class LocalIdentity:
         self.key = key
         self._show(self.network.cluster_id)
 
-    async def keep_record(self, record: Record) -> None:
+    async def persist_record(self, record: Record) -> None:
         """Persist the record of which process may use this node id (`cluster.claims`). Raises StorageError."""
         await self.blocking.run(lambda: write_record(self.disk, record))
 
-    async def _open_known(self) -> NodeIdentity | None:
+    async def _load_identity(self) -> NodeIdentity | None:
         if (memory := self._environment.disk).node is not None:
             self.id, self.key = NodeId(memory.node.node_id), memory.key
             return memory.node
         path, cluster = self._path, self._config.cluster
-        made_anew = (
-            "" if path is None else make_identity_anew(path, cluster.name_used, cluster.node_number, self._files)
+        repair_note = (
+            "" if path is None else rebuild_identity(path, cluster.name_used, cluster.node_number, self._files)
         )
         known = None if path is None else DataDirectory.known(path, self._files)
         self.key = ClusterKey() if known is None else _stored_key(path, self._files)
@@ -172,8 +172,8 @@ class LocalIdentity:
         if not cluster.node_number:
             self.id = NodeId(known.node_id)
         directory = self._open(path, known.cluster_name, "")
-        if made_anew:
-            directory.repaired.append(made_anew)
+        if repair_note:
+            directory.repaired.append(repair_note)
         if cluster.observer and self.id not in directory.identity.observers:
             log.warning("node %d did not join as an observer: cluster.observer changes nothing", self.id)
         return directory.node
@@ -206,7 +206,7 @@ class LocalIdentity:
         directory = self.directory
         assert directory is not None, "only a disk can be old"
         why = f'data directory "{directory.path}" is an old copy, and its cluster has continued without it'
-        if further_folders(directory.path, self._files):  # their processes are already running
+        if additional_folders(directory.path, self._files):  # their processes are already running
             raise StorageError(why, "F0000", hint="Empty the directory, and start the node again.")
         log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
         self.close()
@@ -232,28 +232,28 @@ class LocalIdentity:
         self._show(identity.cluster_id)
         return identity
 
-    def _own_first_shards(self) -> list[ShardDescriptor]:
+    def _local_initial_shards(self) -> list[ShardDescriptor]:
         shards = self.founding.shards or initial_shards(self._config.sharding.initial_shard_count, self.first_voters)
         return [shard for shard in shards if self.id in shard.voters]
 
     def _found_in(self, directory: DataDirectory) -> NodeIdentity:
         """Persist an explicit `Founding`. Without one, the node creates its shards when it opens them."""
         if nodes := dict(sorted(self.founding.nodes.items())):
-            for shard in self._own_first_shards():
+            for shard in self._local_initial_shards():
                 directory.create_shard(metadata_of(shard))
             known = directory.identity
             directory.write_identity(ClusterIdentity(known.cluster_id, known.name, (*nodes,), (*nodes.values(),)))
-            write_record(directory, Record(address=nodes[self.id], files=name_of_files(directory)))
+            write_record(directory, Record(address=nodes[self.id], files=files_identity(directory)))
             if len(nodes) > 1:
-                directory.found_no_more()
+                directory.clear_founder()
         return directory.node
 
     def _found_in_memory(self) -> NodeIdentity:
         founding, disk = self.founding, self._environment.disk
-        for shard in self._own_first_shards():
+        for shard in self._local_initial_shards():
             files_in_memory(disk.shards, shard)
         disk.key, disk.version = self.key, VersionState.at(founding.version)
-        disk.record = Record(address=founding.nodes.get(self.id, ""), files=name_of_files(disk))
+        disk.record = Record(address=founding.nodes.get(self.id, ""), files=files_identity(disk))
         disk.node = NodeIdentity(
             self.id, founding.cluster_id or self._uuid(), self._config.cluster.name_used, founder=False
         )
@@ -274,7 +274,7 @@ class LocalIdentity:
             self._environment.disk.node, self._environment.disk.key = identity, self.key
         else:
             self._open(path, admission.cluster_name, admission.cluster_id)
-            forget_token(self._files, path)
+            remove_token(self._files, path)
         self._show(admission.cluster_id)
         return identity
 
@@ -285,7 +285,7 @@ class LocalIdentity:
         token = self._uuid()
         # Only a node with a fixed id or name must reuse its token after a restart.
         if (wanted or cluster.node_name) and self._path is not None:
-            token = kept_token(self._files, folder, token, address)
+            token = load_or_store_token(self._files, folder, token, address)
         request = JoinRequest(
             token, address, __version__, wanted, *place, takes_key=True, run=network.claims.run, name=cluster.node_name
         )

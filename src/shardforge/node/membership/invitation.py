@@ -65,20 +65,20 @@ async def invite(network: Endpoint, invitation: Invitation, secret: str) -> Node
     """Make a waiting node join, and return its id. Raises 55000 if no node is waiting, or the node's join error."""
     address = invitation.address
     try:
-        there = unpack(await network.ask(address, WHO.name, b"", WHO.seconds, proves=False), Presence)
+        presence = unpack(await network.ask(address, WHO.name, b"", WHO.seconds, proves=False), Presence)
     except DatabaseError as error:
-        raise _nobody_waits(address, error.message) from error
-    if not there.takes_invitations:
-        raise _nobody_waits(address, _why_not(there.cluster_id))
-    body = pack(invitation.signed(secret, there.run))
+        raise _not_waiting_error(address, error.message) from error
+    if not presence.takes_invitations:
+        raise _not_waiting_error(address, _not_waiting_reason(presence.cluster_id))
+    body = pack(invitation.signed(secret, presence.run))
     return unpack(await network.ask(address, INVITE.name, body, INVITE.seconds, proves=False), NodeId)
 
 
-def _why_not(cluster_id: str) -> str:
+def _not_waiting_reason(cluster_id: str) -> str:
     return "the node there belongs to a cluster" if cluster_id else "the node there joins by itself"
 
 
-def _nobody_waits(address: str, why: str) -> ConsensusError:
+def _not_waiting_error(address: str, why: str) -> ConsensusError:
     return ConsensusError(
         f"no node waits to be joined at {address}: {why}",
         "55000",
@@ -95,7 +95,7 @@ class Invitations:
         self.are_taken = False
         """Whether this process is waiting for an invitation, or has joined through one."""
         self._offered: asyncio.Queue[tuple[Invitation, asyncio.Future[DatabaseError | None]]] = asyncio.Queue()
-        self._answering = asyncio.Lock()
+        self._invitation_lock = asyncio.Lock()
         self._accepted: Invitation | None = None
         self._attempt: asyncio.Future[DatabaseError | None] | None = None
 
@@ -121,10 +121,10 @@ class Invitations:
                 attempt.set_result(None)
                 return identity
 
-    async def _on_invitation(self, standing: TrustLevel, body: bytes) -> bytes:
+    async def _on_invitation(self, trust_level: TrustLevel, body: bytes) -> bytes:
         invitation = unpack(body, Invitation)
-        self._check(standing, invitation)
-        async with self._answering:
+        self._check(trust_level, invitation)
+        async with self._invitation_lock:
             if self._attempt is not None:  # the earlier attempt's caller may have disconnected
                 await shielded(self._attempt)
             if self._accepted is None:
@@ -132,11 +132,11 @@ class Invitations:
                 self._offered.put_nowait((invitation, attempt))
                 if (error := await shielded(attempt)) is not None:
                     raise error
-            elif not self._repeats(invitation, self._accepted):
-                raise _nobody_waits(invitation.address, _why_not(self._accepted.cluster_id))
+            elif not self._is_repeat(invitation, self._accepted):
+                raise _not_waiting_error(invitation.address, _not_waiting_reason(self._accepted.cluster_id))
         return pack(self._local.id)
 
-    def _repeats(self, invitation: Invitation, accepted: Invitation) -> bool:
+    def _is_repeat(self, invitation: Invitation, accepted: Invitation) -> bool:
         is_same = (invitation.cluster_id, invitation.token) == (accepted.cluster_id, accepted.token)
         return is_same and invitation.node in (0, self._local.id)
 
@@ -147,6 +147,6 @@ class Invitations:
             if not hmac.compare_digest(invitation.signature, expected.signature):
                 raise NetworkError(f"the node at {address} has another cluster key", "28000", hint=KEY_HINT)
         if invitation.name not in ("", cluster.node_name):
-            raise _nobody_waits(address, f'the node there is not named "{invitation.name}"')
+            raise _not_waiting_error(address, f'the node there is not named "{invitation.name}"')
         if cluster.node_number and invitation.node not in (0, cluster.node_number):
-            raise _nobody_waits(address, f"the node there is configured as node {cluster.node_number}")
+            raise _not_waiting_error(address, f"the node there is configured as node {cluster.node_number}")

@@ -104,10 +104,10 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest, cl
                 if error.sqlstate[:2] not in ("08", "57"):
                     raise
         await unpatched.sleep(PAUSE_SECONDS)
-    raise discovery.nobody_answers(last)
+    raise discovery.unreachable_cluster_error(last)
 
 
-def key_needed() -> NetworkError:
+def key_required_error() -> NetworkError:
     """Build the error for a joining node that has not authenticated."""
     return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
 
@@ -121,7 +121,7 @@ async def _check_name(network: Endpoint, seed: str, expected: str) -> None:
         found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
     except NetworkError as error:
         if error.sqlstate == "42501":  # any node that may join may also read the status
-            raise key_needed() from error
+            raise key_required_error() from error
         raise
     if found != expected:
         raise ConfigError(

@@ -18,7 +18,7 @@ from shardforge.server.peer.endpoint import Endpoint
 from shardforge.storage.layout import DataDirectory
 from shardforge.versions import NEWEST, OLDEST
 
-_THROUGH_PREVIOUS: Final = f"Run release {OLDEST.label} on all nodes until the cluster's version is {OLDEST.label}."
+_UPGRADE_PATH_HINT: Final = f"Run release {OLDEST.label} on all nodes until the cluster's version is {OLDEST.label}."
 
 
 async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *, holds_version: bool) -> None:
@@ -27,10 +27,10 @@ async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *
     The new format rules out a downgrade, so the upgrade is refused while a node of an older release is running, or
     `cluster.hold_version` is set. An older node that does not respond now is rejected later, when it connects.
     """
-    found = f'the cluster of data directory "{directory.path}" has a version before {OLDEST.label}'
+    problem = f'the cluster of data directory "{directory.path}" has a version before {OLDEST.label}'
     if holds_version:
         raise StorageError(
-            f"{found}, which release {__version__} cannot hold",
+            f"{problem}, which release {__version__} cannot hold",
             "F0000",
             hint="Take cluster.hold_version out of the configuration. No older release opens the directory after that.",
         )
@@ -39,9 +39,9 @@ async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *
     are_older = await asyncio.gather(*(_runs_older_release(network, address) for address in others.values()))
     if older := [node for node, is_older in zip(others, are_older, strict=True) if is_older]:
         raise StorageError(
-            f"{found}, and node {older[0]} still runs an older release",
+            f"{problem}, and node {older[0]} still runs an older release",
             "F0000",
-            hint=f"{_THROUGH_PREVIOUS} Or stop all nodes, and then start all with release {__version__}.",
+            hint=f"{_UPGRADE_PATH_HINT} Or stop all nodes, and then start all with release {__version__}.",
         )
 
 
@@ -61,5 +61,5 @@ def check_may_join(admission: Admission) -> None:
             f"release {__version__} cannot join a cluster whose version is before {OLDEST.label}",
             "55000",
             hint=f"Remove this node from it: shardforge cluster decommission --node {admission.node}."
-            f" {_THROUGH_PREVIOUS} Then join again.",
+            f" {_UPGRADE_PATH_HINT} Then join again.",
         )

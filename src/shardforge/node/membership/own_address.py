@@ -54,10 +54,10 @@ class OwnAddress:
             if self._found and not is_loopback(split_address(self._found)[0]):
                 return
             host, port = split_address(other)
-            if not is_wildcard(host) and (own := await self._route_to(host, port)):
+            if not is_wildcard(host) and (own := await self._source_address(host, port)):
                 self._found = join_address(own, self.listening[1])
 
-    async def _route_to(self, host: str, port: int) -> str:
+    async def _source_address(self, host: str, port: int) -> str:
         family = socket.AF_INET6 if ":" in self.listening[0] else socket.AF_INET
         try:
             places = await asyncio.get_running_loop().getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)

@@ -95,14 +95,14 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
 
 
 def is_copy(files: str, recorded: str) -> bool:
-    """Whether two results of `name_of_files` show that the directory was copied file by file.
+    """Whether two results of `files_identity` show that the directory was copied file by file.
 
     Only the inode part is compared, because a reboot or remount changes the rest of the id too.
     """
     return bool(files and recorded) and files.rpartition("/")[2] != recorded.rpartition("/")[2]
 
 
-def name_of_files(directory: DataDirectory | MemoryDisk) -> str:
+def files_identity(directory: DataDirectory | MemoryDisk) -> str:
     """Compute `Record.files` for a directory, or "" if the system cannot provide it.
 
     It identifies the lock file. A process that holds the lock and finds the same id in the record therefore knows that

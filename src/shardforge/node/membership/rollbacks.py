@@ -82,18 +82,18 @@ class RollbackWatch:
         The run's counter grows only if there have been more since.
         """
         self._voted: dict[ShardId, tuple[int, int]] = {}
-        self._is_checked = False
+        self._is_verified = False
         """Whether all members have seen this run, and none has detected a rollback."""
-        self._behind: set[NodeId] = set()
+        self._rolled_back: set[NodeId] = set()
         self._edition = clock.wall_us()  # a restarted process must not reuse its earlier numbers
         self._encoded = b""
         self._is_urgent = False
         self._woken = Signal()
-        self._owes_quarantine = False
+        self._quarantine_pending = False
         """Whether a conflict has caused a quarantine that may not be durable yet."""
         host.on_history = self._on_history
         host.listen(self._on_change)
-        self._update_screen()
+        self._update_message_filter()
         for conflict in self._own.conflicts:
             if (replica := host.find(conflict.shard)) is not None:
                 replica.fail(ConflictError(conflict.reason))
@@ -123,7 +123,7 @@ class RollbackWatch:
         """Record the votes that involve no message, because a shard's only voter elects itself."""
         for replica in self._host.replicas:
             if replica.group.alone and not replica.group.only_copy:
-                self._note_vote(replica.id, _end_of(replica))
+                self._note_vote(replica.id, _last_entry(replica))
 
     # ---- the rounds ------------------------------------------------------------------------------
 
@@ -141,11 +141,11 @@ class RollbackWatch:
         """Persist the histories, and then publish this node's. Raises StorageError."""
         self._is_urgent = False
         await store_quarantines(self._host)
-        self._owes_quarantine, members = False, self._members()
+        self._quarantine_pending, members = False, self._members()
         if not members or not self._host.gate.allows(SINCE):
             return
         self._withdraw_conflicts()
-        self._end_ballots()
+        self._drop_verified_ballots()
         appends, floored, was_published = self._host.counters.appends, self._floored, self._is_published
         run = Run(self._began, self._own.runs[-1].writes + (appends != self._appends) if was_published else 0)
         await self._store(
@@ -169,7 +169,7 @@ class RollbackWatch:
         self._edition, self._encoded = self._edition + 1, b""
         self._host.peers.informed.clear()
         self._host.peers.preface = self._preface
-        self._update_screen()
+        self._update_message_filter()
 
     def _preface(self, node: int) -> Message:
         if not self._encoded:
@@ -188,19 +188,19 @@ class RollbackWatch:
             if any(news):
                 self._spread()
                 self._wake()
-        if message.index and not self._owes_quarantine:  # otherwise let the sender resend its news
+        if message.index and not self._quarantine_pending:  # otherwise let the sender resend its news
             self._send(message.sender, message.index)
         if message.commit == self._edition:
             self._host.peers.informed.add(message.sender)
-            self._end_ballots()
+            self._drop_verified_ballots()
 
-    def _learn(self, node: NodeId, told: History) -> bool:
+    def _learn(self, node: NodeId, received: History) -> bool:
         """Merge one history and act on it. Returns whether it is news that must be passed on to the peers."""
         if node == self._node:
-            before, self._own = self._own, replace(self._own, lost=self._own.loss_shown_by(told))
+            before, self._own = self._own, replace(self._own, lost=self._own.loss_shown_by(received))
             return self._own != before
         known = self._others.get(node)
-        self._others[node] = after = told if known is None else merged(known, told)
+        self._others[node] = after = received if known is None else merged(known, received)
         for conflict in after.conflicts:
             if known is None or conflict not in known.conflicts:
                 self._quarantine_keys(conflict)
@@ -212,20 +212,20 @@ class RollbackWatch:
 
     # ---- votes -----------------------------------------------------------------------------------
 
-    def _update_screen(self) -> None:
+    def _update_message_filter(self) -> None:
         histories = {**self._others, self._node: self._own}
-        behind = {node for node, history in histories.items() if history.is_behind}
-        for node in sorted(behind - self._behind):
+        rolled_back = {node for node, history in histories.items() if history.is_behind}
+        for node in sorted(rolled_back - self._rolled_back):
             log.warning("the disk of node %d went back in time, so it does not vote until it has caught up", node)
-        self._behind = behind
-        self._host.screen = self._admits if behind or not self._is_checked else None
+        self._rolled_back = rolled_back
+        self._host.screen = self._admits if rolled_back or not self._is_verified else None
 
     def _admits(self, shard: ShardId, message: Message) -> bool:
         """Return whether the node may process a Raft message, and record the vote that it may cause."""
-        if self._node in self._behind or message.sender in self._behind:
+        if self._node in self._rolled_back or message.sender in self._rolled_back:
             return False
         kind, replica = message.kind, self._host.find(shard)
-        if self._is_checked or replica is None:
+        if self._is_verified or replica is None:
             return True
         raft = replica.group.raft
         if kind is MessageKind.HEARTBEAT and message.commit > raft.log.last_index:
@@ -235,7 +235,7 @@ class RollbackWatch:
         if kind is MessageKind.VOTE and raft.log.is_up_to_date(message.index, message.log_term):
             self._note_vote(shard, (message.log_term, message.index))
         elif kind is MessageKind.VOTE_RESPONSE and raft.role is Role.CANDIDATE and not message.reject:
-            self._note_vote(shard, _end_of(replica))
+            self._note_vote(shard, _last_entry(replica))
         return True
 
     def _note_vote(self, shard: ShardId, last: tuple[int, int]) -> None:
@@ -244,13 +244,13 @@ class RollbackWatch:
             ballot = Ballot(self._began, shard, last, self._floored)
             self._revise(replace(self._own, ballots=(*self._own.ballots, ballot)))
 
-    def _end_ballots(self) -> None:
+    def _drop_verified_ballots(self) -> None:
         """Drop the ballots once every member has seen them. After that, no member can object to this run."""
-        if self._is_checked or not self._is_published or self._own.is_behind:
+        if self._is_verified or not self._is_published or self._own.is_behind:
             return
         if self._members() <= self._host.peers.informed:
-            self._is_checked = True
-            self._update_screen()
+            self._is_verified = True
+            self._update_message_filter()
             if self._own.ballots:
                 self._revise(replace(self._own, ballots=()))
 
@@ -263,7 +263,7 @@ class RollbackWatch:
     def _judge(self, voter: NodeId, ballot: Ballot) -> None:
         """Stop the local replica if a rolled-back voter voted for a log that lacks some of this replica's entries."""
         replica = self._host.find(ballot.shard)
-        if replica is not None and _end_of(replica) > ballot.last:
+        if replica is not None and _last_entry(replica) > ballot.last:
             replica.fail(
                 ConflictError(
                     f"the disk of node {voter} went back in time, and it then voted for a log"
@@ -295,7 +295,7 @@ class RollbackWatch:
 
     def _quarantine(self, replica: Replica, reason: str) -> None:
         quarantine(self._host, replica, reason)
-        self._owes_quarantine = True
+        self._quarantine_pending = True
         self._wake()
 
     def _withdraw_conflicts(self) -> None:
@@ -306,6 +306,6 @@ class RollbackWatch:
             self._revise(replace(self._own, conflicts=conflicts))
 
 
-def _end_of(replica: Replica) -> tuple[int, int]:
+def _last_entry(replica: Replica) -> tuple[int, int]:
     entries = replica.group.raft.log
     return entries.last_term, entries.last_index

@@ -10,8 +10,8 @@ from shardforge.cluster.members import (
     Member,
     decode_member,
     encode_member,
-    like_its_machine,
     member_key,
+    with_machine_observer_flag,
 )
 from shardforge.encoding.keys import meta_key
 from shardforge.rpc.calls import pack, unpack
@@ -33,7 +33,7 @@ class MemberRows:
         members = [decode_member(value) for value in rows]
         stored = unpack(versions[0], int) if versions else OLDEST
         version = ClusterVersion(max(stored, OLDEST))  # an outdated cluster has an older version in its row
-        return [like_its_machine(member, members) for member in members], version
+        return [with_machine_observer_flag(member, members) for member in members], version
 
     async def put(self, members: Sequence[Member], version: ClusterVersion | None = None) -> None:
         """Atomically write members and, optionally, a new cluster version. Raises TransactionError."""

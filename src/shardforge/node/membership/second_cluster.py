@@ -49,7 +49,7 @@ class ForeignCalls:
         self._clock = clock
         # Without a configured key or certificate, callers cannot authenticate. Believe those that the access rules
         # would trust as this node's superuser anyway.
-        self._least = TrustLevel.PROVEN if security.cluster_key_file or security.tls_ca else TrustLevel.TRUSTED
+        self._min_trust = TrustLevel.PROVEN if security.cluster_key_file or security.tls_ca else TrustLevel.TRUSTED
         self._founder = claimant.has_founded
         self._has_founded_here = claimant.has_founded and not claimant.has_moved
         self._start_job = start_job
@@ -61,16 +61,16 @@ class ForeignCalls:
         network, book = self._network, self._peering.book
         self._raise_alarm()
         callers, network.foreign_callers = network.foreign_callers, {}
-        believed = {address: cluster for address, (cluster, standing) in callers.items() if standing >= self._least}
-        if not believed:
+        trusted = {address: cluster for address, (cluster, standing) in callers.items() if standing >= self._min_trust}
+        if not trusted:
             return ""
         ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
-        answers, _ = await survey(ask, believed)
+        responses, _ = await survey(ask, trusted)
         # `machines_ever` also counts machines that have left. It is set only in a book from the controller.
         is_alone = book.machines_ever == 1 and machine_count(book.members) <= 1
-        for address, caller in sorted(answers.items()):
+        for address, caller in sorted(responses.items()):
             is_mistake = is_second_cluster(caller, self._has_founded_here, network.claims.born_us, is_alone=is_alone)
-            if caller.cluster_id == believed[address] and is_mistake:
+            if caller.cluster_id == trusted[address] and is_mistake:
                 return (
                     f"it has founded a second cluster with an empty data directory, and the node at {address} expects"
                     " a member of the first one here. What was written since is kept in this directory"

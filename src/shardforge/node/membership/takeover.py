@@ -29,7 +29,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.cluster.claims import (
-    LOT_BITS,
+    RANDOM_BITS,
     Inquiry,
     Record,
     Testimony,
@@ -44,9 +44,9 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.identity import LocalIdentity
-from shardforge.node.membership.record import SupersededError, is_copy, name_of_files, read_record
+from shardforge.node.membership.record import SupersededError, files_identity, is_copy, read_record
 from shardforge.node.membership.rollbacks import Histories, RollbackWatch
-from shardforge.node.membership.witness import INQUIRE, Witness, accounts_of, is_rival, who_answers
+from shardforge.node.membership.witness import INQUIRE, Witness, accounts_of, is_rival, presence_at
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
 from shardforge.scheduler.jobs import Job, Lifetime
@@ -65,7 +65,7 @@ class Claimant:
     """One process's claim to its node's id. Its methods raise SupersededError."""
 
     def __init__(self, host: Host, peering: NodeAgent, local: LocalIdentity, clock: Clock, *, founder: bool) -> None:
-        network, record, files = local.network, read_record(local.disk), name_of_files(local.disk)
+        network, record, files = local.network, read_record(local.disk), files_identity(local.disk)
         self._node = host.node
         self._host = host
         self._peering = peering
@@ -76,24 +76,24 @@ class Claimant:
         if network.claims.holds:  # only a node that has just got its identity holds it already
             self._record = replace(self._record, born_us=clock.wall_us(), born_at=local.configured_address)
         self.has_moved = self._record.born_at != local.configured_address
-        self._write = local.keep_record
-        self._writing = asyncio.Lock()
+        self._write = local.persist_record
+        self._write_lock = asyncio.Lock()
         self._files = files
         self._same_files = bool(files) and files == record.files
         self._is_copy = is_copy(files, record.files)
         self._seeds = local.seeds
         self._home = record.address or dict(peering.book.nodes).get(host.node, "")
-        self._is_at_home = False
+        self._answers_at_last_address = False
         """Whether this same process responds at the node's last address, which is then just an alias of its own."""
         self._silent_since = inf
         self._places: set[str] = set()
         """Additional addresses to query, which witnesses have reported."""
-        self._told: set[NodeId] = set()
+        self._logged_waiting: set[NodeId] = set()
         self._claims = claims = network.claims
         claims.own, claims.known, claims.born_us = record.claim, dict(record.known), self._record.born_us
         host.floors, host.detours.admit = record.floors, claims.admit
-        self._witness = Witness(host, peering, network, self._keep)
-        self._rollbacks = RollbackWatch(host, peering, clock, record.histories, self._keep_histories)
+        self._witness = Witness(host, peering, network, self._persist)
+        self._rollbacks = RollbackWatch(host, peering, clock, record.histories, self._persist_histories)
         self._testimonies: dict[str, Testimony] = {}
         """The testimonies collected since a peer detected a rollback."""
 
@@ -103,7 +103,7 @@ class Claimant:
         """Take the id if that needs no check with other nodes. Returns whether this process holds it."""
         stays = self._record.settled and self._same_files and self._home == self._peering.address()
         if self._claims.holds or stays or len(self._peering.book.nodes) <= 1:
-            self._hold()
+            self._take_id()
         return self._claims.holds
 
     async def begin(self) -> bool:
@@ -114,21 +114,21 @@ class Claimant:
         if self._resume() or not self._record.settled:
             return self._claims.holds
         if self._home == self._peering.address():
-            await self._look_at_home()
+            await self._probe_last_address()
             if self._is_copy:
                 return False
         else:
-            testimonies = await self._look_round()
-            if not (self._is_at_home or (self._same_files and self._awaited(testimonies))):
+            testimonies = await self._query_witnesses()
+            if not (self._answers_at_last_address or (self._same_files and self._awaited(testimonies))):
                 return False
             self._use_addresses(testimonies)  # a process on the original files need not wait for a witness that is down
-        self._hold()
+        self._take_id()
         return True
 
     async def take_over(self) -> None:
         """Take over the id. This may wait indefinitely."""
         claims = [self._claims.own, *(one.claim for one in (await self._await_silence()).values())]
-        self._claims.own = claim_above(claims, Random(self._claims.run).getrandbits(LOT_BITS))
+        self._claims.own = claim_above(claims, Random(self._claims.run).getrandbits(RANDOM_BITS))
         await self._insist(replace(self._record, claim=self._claims.own, settled=False))
         testimonies: dict[str, Testimony] = {}
         while True:
@@ -139,7 +139,7 @@ class Claimant:
             await self._clock.sleep(PAUSE_SECONDS)
         await self._set_floors(testimonies)
         self._use_addresses(testimonies)
-        self._hold()
+        self._take_id()
         log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
 
     async def _set_floors(self, testimonies: dict[str, Testimony]) -> None:
@@ -162,32 +162,32 @@ class Claimant:
         Returns their last testimonies.
         """
         while True:
-            testimonies = await self._look_round()
+            testimonies = await self._query_witnesses()
             is_over = self._same_files or self._now() - self._silent_since >= SILENCE_SECONDS
             if not self._waits_for(self._awaited(testimonies)) and is_over:
                 return testimonies
             await self._clock.sleep(PAUSE_SECONDS)
 
-    async def _look_at_home(self) -> None:
+    async def _probe_last_address(self) -> None:
         """Check which process responds at the node's last address."""
-        there, claims = await who_answers(self._network, self._home, self._node), self._claims
-        await self.stop_if(runs_elsewhere(self._node, self._home) if is_rival(there, claims.run, claims.own) else "")
-        self._is_at_home = there is not None and there.run == claims.run
+        presence, claims = await presence_at(self._network, self._home, self._node), self._claims
+        await self.stop_if(runs_elsewhere(self._node, self._home) if is_rival(presence, claims.run, claims.own) else "")
+        self._answers_at_last_address = presence is not None and presence.run == claims.run
 
-    async def _look_round(self) -> dict[str, Testimony]:
+    async def _query_witnesses(self) -> dict[str, Testimony]:
         """Query the old address and all witnesses, without making a claim."""
         self._silent_since = min(self._silent_since, self._now())
-        asking = spawn(self._inquire(self._everywhere(), moves=True))
+        inquiry = spawn(self._inquire(self._everywhere(), moves=True))
         try:
-            await self._look_at_home()
-            testimonies = await asking
+            await self._probe_last_address()
+            testimonies = await inquiry
         finally:
-            asking.cancel()
+            inquiry.cancel()
         if self._awaited(testimonies):  # a missing witness may be in contact with the original
             self._silent_since = inf
-        own = accounts_of(self._host, self._node)
+        accounts = accounts_of(self._host, self._node)
         why = objection(self._node, self._claims.own, testimonies.values(), self._peering.address())
-        await self.stop_if(why or lost_commits(self._node, own, testimonies.values()))
+        await self.stop_if(why or lost_commits(self._node, accounts, testimonies.values()))
         return testimonies
 
     def _everywhere(self) -> set[str]:
@@ -199,8 +199,8 @@ class Claimant:
         return awaited(self._node, own, testimonies.values(), dict(book.nodes), book.observers)
 
     def _waits_for(self, nodes: set[NodeId]) -> bool:
-        if nodes and nodes != self._told:
-            self._told = nodes
+        if nodes and nodes != self._logged_waiting:
+            self._logged_waiting = nodes
             log.warning(
                 "node %d was at %s, and its disk was moved or restored. It waits until these nodes answer: %s."
                 " Start them, name their new addresses in --join, or decommission them",
@@ -225,7 +225,7 @@ class Claimant:
             if one.holds and one.witness in members:
                 self._peering.network.set_address(one.witness, address)
 
-    def _hold(self) -> None:
+    def _take_id(self) -> None:
         self._claims.holds, self._host.detours.claim = True, self._claims.own
 
     def _now(self) -> float:
@@ -238,7 +238,7 @@ class Claimant:
         self._rollbacks.note_start()
         with suppress(StorageError):  # the job retries
             await self._rollbacks.save()
-            await self._keep()  # a single node saves no histories, but must persist that it founded the cluster
+            await self._persist()  # a single node saves no histories, but must persist that it founded the cluster
         job = Job("disk history", Lifetime.PROCESS, self._check_disk, self._rollbacks.until_due, backoff=(0.25, 1.0))
         _ = self._host.jobs.start(job, owner)
 
@@ -259,7 +259,7 @@ class Claimant:
             testimonies = await self._inquire(addresses.union(self._seeds) if seeds else addresses)
             await self.stop_if(objection(self._node, self._claims.own, testimonies.values()))
 
-    async def note_place(self) -> None:
+    async def persist_address(self) -> None:
         """Persist this node's address for its next start.
 
         A single-node cluster skips this, because it has no peers that a copy of its directory could confuse.
@@ -267,7 +267,7 @@ class Claimant:
         if len(self._peering.book.nodes) > 1:
             self._record = replace(self._record, address=self._peering.address(), files=self._files)
             try:
-                await self._keep()
+                await self._persist()
             except StorageError as error:  # the next start just has to check more
                 log.debug("the node's address could not be stored: %s", error)
 
@@ -297,33 +297,33 @@ class Claimant:
             return
         self._claims.holds, self._record = False, replace(self._record, superseded=why)
         try:
-            await self._keep()
+            await self._persist()
         except StorageError as error:  # the next start will stop for the same reason, if it still applies
             log.warning("the data directory could not be marked as superseded: %s", error)
-        ending = SupersededError(why)
-        log.error("%s. %s", ending.message, ending.hint)
-        raise ending
+        fatal = SupersededError(why)
+        log.error("%s. %s", fatal.message, fatal.hint)
+        raise fatal
 
     # ---- persistence -----------------------------------------------------------------------------
 
-    async def _keep(self) -> None:
+    async def _persist(self) -> None:
         """Persist the record, with the currently known claims. Raises StorageError."""
-        async with self._writing:
+        async with self._write_lock:
             record = replace(self._record, known=dict(self._claims.known))
             if record != self._written:
                 await self._write(record)
                 self._written = record
 
-    async def _keep_histories(self, histories: Histories) -> None:
+    async def _persist_histories(self, histories: Histories) -> None:
         self._record = replace(self._record, histories=histories)
-        await self._keep()
+        await self._persist()
 
     async def _insist(self, record: Record) -> None:
         """Persist a record, retrying until that succeeds."""
         self._record = record
         while True:
             try:
-                return await self._keep()
+                return await self._persist()
             except StorageError as error:
                 log.warning("node %d cannot move before its disk takes writes: %s", self._node, error)
             await self._clock.sleep(SILENCE_SECONDS)

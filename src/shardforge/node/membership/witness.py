@@ -26,20 +26,20 @@ INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2)
 """Queries a witness. It is sent to an address instead of a node id, because neither side may hold its id yet."""
 
 
-async def who_answers(network: Endpoint, address: str, node: NodeId) -> Presence | None:
+async def presence_at(network: Endpoint, address: str, node: NodeId) -> Presence | None:
     """The process that responds as `node` at an address, if there is one."""
     if not address:
         return None
     try:
-        there = unpack(await network.ask(address, WHO.name, b"", WHO.seconds), Presence)
+        presence = unpack(await network.ask(address, WHO.name, b"", WHO.seconds), Presence)
     except DatabaseError:
         return None
-    return there if (there.cluster_id, there.node) == (network.cluster_id, node) else None
+    return presence if (presence.cluster_id, presence.node) == (network.cluster_id, node) else None
 
 
-def is_rival(there: Presence | None, run: str, claim: int) -> bool:
-    """Whether `there` is a different process that this claim does not supersede."""
-    return there is not None and there.run != run and there.claim >= claim
+def is_rival(presence: Presence | None, run: str, claim: int) -> bool:
+    """Whether `presence` is a different process that this claim does not supersede."""
+    return presence is not None and presence.run != run and presence.claim >= claim
 
 
 def accounts_of(host: Host, about: NodeId) -> list[Account]:
@@ -67,8 +67,8 @@ class Witness:
         self._host = host
         self._peering = peering
         self._network = network
-        self._keep = keep
-        self._taken_to: dict[NodeId, str] = {}
+        self._persist = keep
+        self._claim_addresses: dict[NodeId, str] = {}
         """The addresses of accepted claims, which the address book may not have yet."""
         network.serve_by_address(INQUIRE.name, self._on_inquiry)
 
@@ -81,20 +81,20 @@ class Witness:
         if not inquiry.takes_over:
             rival = await self._rival_of(inquiry)
         elif claims.admit(node, inquiry.claim):
-            self._taken_to[node] = inquiry.address
+            self._claim_addresses[node] = inquiry.address
             if node in dict(self._peering.book.nodes):  # otherwise it has left, and learns so when it announces itself
                 self._peering.network.set_address(node, inquiry.address)
-            await self._keep()
+            await self._persist()
         book = dict(self._peering.book.nodes)
         addresses = sorted({at for other, at in (*book.items(), *self.askers.items()) if other != node})
-        claim, address = claims.known.get(node, 0), self._taken_to.get(node) or book.get(node, "")
+        claim, address = claims.known.get(node, 0), self._claim_addresses.get(node) or book.get(node, "")
         # Read the accounts only now, when no further message from the previous process can be accepted.
         accounts = accounts_of(self._host, node) if inquiry.moves else []
         return pack(Testimony(own, claims.holds, claim, address, rival, list(book), addresses, accounts))
 
     async def _rival_of(self, inquiry: Inquiry) -> str:
         node = inquiry.node
-        places = sorted({dict(self._peering.book.nodes).get(node, ""), self._taken_to.get(node, "")})
-        found = await asyncio.gather(*(who_answers(self._network, address, node) for address in places))
-        rivals = (at for at, there in zip(places, found, strict=True) if is_rival(there, inquiry.run, inquiry.claim))
+        addresses = sorted({dict(self._peering.book.nodes).get(node, ""), self._claim_addresses.get(node, "")})
+        found = await asyncio.gather(*(presence_at(self._network, address, node) for address in addresses))
+        rivals = (at for at, there in zip(addresses, found, strict=True) if is_rival(there, inquiry.run, inquiry.claim))
         return next(rivals, "")

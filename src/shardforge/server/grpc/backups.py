@@ -22,7 +22,7 @@ from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import PART_BYTES, Parts
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
-from shardforge.scheduler.heap import keep_freed
+from shardforge.scheduler.heap import retain_freed_memory
 from shardforge.server.grpc.execution import Caller
 from shardforge.server.grpc.requests import answer, check_superuser, read
 from shardforge.shard.timeline.timeline import Timeline
@@ -48,15 +48,15 @@ class BackupCalls:
             "WriteRestore": partial(_write, parts),
         }
         self.calls: Mapping[str, Callable[[Instance, Caller, bytes], Awaitable[bytes]]] = {
-            name: self._checked(call) for name, call in calls.items()
+            name: self._superuser_only(call) for name, call in calls.items()
         }
 
-    def _checked(self, call: Call) -> Callable[[Instance, Caller, bytes], Awaitable[bytes]]:
+    def _superuser_only(self, call: Call) -> Callable[[Instance, Caller, bytes], Awaitable[bytes]]:
         async def answered(instance: Instance, caller: Caller, data: bytes) -> bytes:
             check_superuser(caller, "make or restore a backup")
             if self._cluster is None or self._cluster.instance is not instance:
                 self._cluster = LocalCluster(instance)
-            keep_freed()  # each page is copied several times in transit
+            retain_freed_memory()  # each page is copied several times in transit
             return await call(self._cluster, data)
 
         return answered
@@ -65,14 +65,14 @@ class BackupCalls:
 async def _create(cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.CreateBackupRequest, data)
     archive = await _archive(request.destination, request.key, create=True)
-    made = await creation.create(cluster, archive, full=request.full, take_over=request.take_over)
-    return answer(pb.CreateBackupResponse(backup=_told(made)))
+    backup = await creation.create(cluster, archive, full=request.full, take_over=request.take_over)
+    return answer(pb.CreateBackupResponse(backup=_backup_message(backup)))
 
 
 async def _list(_: LocalCluster, data: bytes) -> bytes:
     request = read(pb.ListBackupsRequest, data)
     archive = await _archive(request.destination, request.key)
-    return answer(pb.ListBackupsResponse(backups=map(_told, await archive.backups())))
+    return answer(pb.ListBackupsResponse(backups=map(_backup_message, await archive.backups())))
 
 
 async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
@@ -82,9 +82,9 @@ async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
         raise QueryError("to restore a table, specify its database too", "22023")
     archive = await _archive(request.destination, request.key)
     at, within_us = await moment_of(archive, request.to.ToDatetime(tzinfo=UTC) if request.HasField("to") else None)
-    wanted = Selection(request.database, request.table, request.new_name)
-    found = await recovery.restore(cluster, archive, at, within_us, wanted, accept=request.accept)
-    return answer(pb.RestoreBackupResponse(at=_moment(found.at), notices=found.notices))
+    selection = Selection(request.database, request.table, request.new_name)
+    found = await recovery.restore(cluster, archive, at, within_us, selection, accept=request.accept)
+    return answer(pb.RestoreBackupResponse(at=_timestamp_message(found.at), notices=found.notices))
 
 
 async def _archive(destination: str, key: bytes, *, create: bool = False) -> Archive:
@@ -95,18 +95,18 @@ async def _archive(destination: str, key: bytes, *, create: bool = False) -> Arc
     return await Archive.open(await StoredDestination.open(destination, create=create), key or None, create=create)
 
 
-def _told(backup: Backup) -> pb.Backup:
+def _backup_message(backup: Backup) -> pb.Backup:
     return pb.Backup(
         id=backup.id,
         full=backup.full,
-        since=_moment(Timeline(backup.timeline).time_of(backup.first)),
-        until=_moment(backup.time_us),
+        since=_timestamp_message(Timeline(backup.timeline).time_of(backup.first)),
+        until=_timestamp_message(backup.time_us),
         size_bytes=backup.size,
         seconds=backup.seconds,
     )
 
 
-def _moment(time_us: int) -> TimestampMessage:
+def _timestamp_message(time_us: int) -> TimestampMessage:
     seconds, micros = divmod(time_us, 1_000_000)
     return TimestampMessage(seconds=seconds, nanos=1000 * micros)
 
@@ -152,11 +152,11 @@ async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     # An old command would store compressed pages as if uncompressed, corrupting its backup.
     if not request.takes_compressed:
         raise QueryError("this backup command is too old for the node", "08P01", hint="Use the node's release.")
-    wanted = Wanted(Timestamp(request.after), Timestamp(request.since), Timestamp(request.until))
-    page = parts.page(wanted, request.cursor) if request.offset else None
+    window = Wanted(Timestamp(request.after), Timestamp(request.since), Timestamp(request.until))
+    page = parts.page(window, request.cursor) if request.offset else None
     if page is None:
-        page = await cluster.read(wanted, request.cursor)
-        parts.keep(wanted, request.cursor, page)
+        page = await cluster.read(window, request.cursor)
+        parts.keep(window, request.cursor, page)
     return answer(
         pb.ReadHistoryResponse(
             versions=page.data[request.offset : request.offset + PART_BYTES],
@@ -178,8 +178,8 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
     catalog = parts.joined(request.list, request.offset, request.catalog, request.bytes_left)
     if catalog is None:
         return b""
-    wanted = Selection(request.database, request.table, request.new_name)
-    landing = await cluster.begin_restore(_name(request.name), catalog, wanted, request.cluster_rows)
+    selection = Selection(request.database, request.table, request.new_name)
+    landing = await cluster.begin_restore(_name(request.name), catalog, selection, request.cluster_rows)
     return answer(
         pb.BeginRestoreResponse(
             spans=[pb.KeySpan(start=start, end=end) for start, end in landing.spans],

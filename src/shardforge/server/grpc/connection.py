@@ -144,11 +144,11 @@ class Connection(End):
         if len(self._streams) >= 2 * STREAMS_MAX:  # calls that grpcio refused have no handler to remove them
             for one in [one for one in self._streams.values() if one in unhandled][:-STREAMS_MAX]:
                 self._abandon(one)
-        made = self._streams[stream] = Stream(self, stream)
-        unhandled.add(made, is_first=not self._has_called)
+        new_stream = self._streams[stream] = Stream(self, stream)
+        unhandled.add(new_stream, is_first=not self._has_called)
         self._has_called = True
-        made.charge()
-        return made.tag
+        new_stream.charge()
+        return new_stream.tag
 
     def receive(self, stream: int, data: bytearray, start: int, end: int) -> None:
         """Account for a call's message data. grpcio drops data for a call that has ended."""
@@ -179,9 +179,9 @@ class Connection(End):
     def resize(self, stream: Stream, size: int) -> None:
         """Charge `size` bytes for a call. Raises NetworkError 53200."""
         if stream.number in self._streams and size != stream.size:
-            more, stream.size = size - stream.size, size
-            self._size += more
-            if more > 0:
+            growth, stream.size = size - stream.size, size
+            self._size += growth
+            if growth > 0:
                 self._charge()
 
     def forget(self, stream: Stream) -> None:

@@ -39,7 +39,7 @@ Request = pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest | pb.StreamQuery
 Send = Callable[[bytes], Awaitable[None]]
 """Sends one message of a call, and returns when flow control has room for the next."""
 
-NO_SETTINGS: Final = frozenset({"user", "database", "options", "replication"})
+NON_SETTING_FIELDS: Final = frozenset({"user", "database", "options", "replication"})
 """The fields of a start-up packet that are not settings."""
 RETRIES_MAX: Final = 100
 KEY_CHARACTERS_MAX: Final = 4096
@@ -123,7 +123,7 @@ class SqlCalls:
         retries = 0
         while True:
             try:
-                results, rest = await self._in_session(
+                results, response = await self._in_session(
                     instance, caller, request, lambda run: _transaction(run, request)
                 )
             except (StatementFailed, TransactionError) as failure:
@@ -132,8 +132,8 @@ class SqlCalls:
                     raise
                 retries += 1
             else:
-                rest.retries = retries
-                return await _joined([*results, rest.SerializeToString()])
+                response.retries = retries
+                return await _joined([*results, response.SerializeToString()])
 
     async def _in_session[T](
         self, instance: Instance, caller: Caller, request: Request, work: Callable[[Run], Awaitable[T]]
@@ -142,17 +142,17 @@ class SqlCalls:
         user, settings = caller.credentials.user, dict(request.settings)
         attempt = Attempt(caller.origin, user, request.database or user)
         key = _key_of(instance, attempt, settings)
-        kept = await self._log_in(instance, caller.role, attempt, settings, self.idle.take(key))
-        session = kept.session
-        call, may_keep = Call(self._sessions, session), False
+        call_session = await self._log_in(instance, caller.role, attempt, settings, self.idle.take(key))
+        session = call_session.session
+        call, may_pool = Call(self._sessions, session), False
         try:
-            result = await _worked(Run(self._sessions.log, kept, call, caller.traceparent), call, work)
-            may_keep = key is not None and call.reason is None
+            result = await _run_work(Run(self._sessions.log, call_session, call, caller.traceparent), call, work)
+            may_pool = key is not None and call.reason is None
         finally:
             call.settle()
-            if may_keep and session.try_suspend():
+            if may_pool and session.try_suspend():
                 call.end()
-                self.idle.keep(key, kept)
+                self.idle.keep(key, call_session)
             else:
                 await _close(call)
         return result
@@ -161,7 +161,7 @@ class SqlCalls:
         self, instance: Instance, role: Role, attempt: Attempt, settings: dict[str, str], idle: CallSession | None
     ) -> CallSession:
         sessions = self._sessions
-        for name in settings.keys() & NO_SETTINGS:
+        for name in settings.keys() & NON_SETTING_FIELDS:
             raise QueryError(f'unrecognized configuration parameter "{name}"', "42704")
         given = {**settings, "client_encoding": UTF8}  # the encoding of protobuf strings
         try:
@@ -184,7 +184,7 @@ def _key_of(instance: Instance, attempt: Attempt, settings: Mapping[str, str]) -
     return id(instance), attempt.user, attempt.database, attempt.origin.server, frozenset(settings.items())
 
 
-async def _worked[T](run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> T:
+async def _run_work[T](run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> T:
     """Run `work`. An interruption is converted to its error, and only the caller's own cancellation propagates."""
     number = 0
     try:
@@ -237,8 +237,8 @@ async def _transaction(
         results += delimited(_RESULT, collector.finish(tag))
     else:
         await run.commit(withholds_rows=True)
-    rest = pb.ExecuteTransactionResponse(notices=run.notices(), committed_before=run.repeats)
-    return [] if run.repeats else results, rest
+    response = pb.ExecuteTransactionResponse(notices=run.notices(), committed_before=run.repeats)
+    return [] if run.repeats else results, response
 
 
 class _Stream:

@@ -94,7 +94,7 @@ class Frames:
 
     def feed(self, received: bytes, streams: Streams) -> bytes:
         """Process received bytes, and return the bytes to forward. Raises NetworkError."""
-        data, passed, at = self._unread + received, 0, 0
+        data, forwarded_to, at = self._unread + received, 0, 0
         pieces: list[bytes | bytearray] = []
         if not self._has_preface:
             if not _PREFACE.startswith(data[: len(_PREFACE)]):
@@ -119,14 +119,14 @@ class Frames:
                 streams.end(stream, is_reset=kind == _RST_STREAM)
             if self._tag and kind in (_HEADERS, _CONTINUATION) and flags & _END_HEADERS:
                 data[at + 4] = flags & ~_END_HEADERS
-                pieces += data[passed:end], _tagged(stream, self._tag)
-                passed, self._tag = end, ""
+                pieces += data[forwarded_to:end], _tag_frame(stream, self._tag)
+                forwarded_to, self._tag = end, ""
             at = end
         self._unread = data[at:]
-        return b"".join([*pieces, memoryview(data)[passed:at]])
+        return b"".join([*pieces, memoryview(data)[forwarded_to:at]])
 
 
-def _tagged(stream: int, tag: str) -> bytes:
+def _tag_frame(stream: int, tag: str) -> bytes:
     """Return a frame that adds the tag and ends the header block. It leaves the HPACK dynamic table unchanged."""
     field = b"\0%c%s%c%s" % (len(TAG), TAG.encode(), len(tag), tag.encode())
     return _HEAD.pack(len(field) << 8 | _CONTINUATION, _END_HEADERS, stream) + field

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from shardforge.server.grpc.service import Service
 
 SUBJECT = "the socket of gRPC"
-CONNECTIONS_PART = 8
+CONNECTIONS_DIVISOR = 8
 """Logged-in connections may use an eighth of the memory limit, or number max_connections if that is more.
 
 Further connections stay charged to the budget for unauthenticated connections, even after they log in.
@@ -122,7 +122,7 @@ class Gateway:
 
     def note_login(self, connection: Connection) -> None:
         """Record a call's login, and release its connection from the pre-login budget unless too many are logged in."""
-        room = self.sessions.budget.limit // CONNECTIONS_PART // (TLS_BYTES + GRPC_BYTES)
+        room = self.sessions.budget.limit // CONNECTIONS_DIVISOR // (TLS_BYTES + GRPC_BYTES)
         if len(self._logged_in) < max(room, self.sessions.config.sql.max_connections) and not connection.pipe.closed:
             self._logged_in.add(connection)
             connection.ticket.release()
@@ -133,9 +133,9 @@ class Gateway:
             return
         try:
             with connection.ticket.spared():
-                own = await self._connected()
-            transport, held = await asyncio.get_running_loop().create_unix_connection(_Held, sock=own)
-            held.let_go(transport, pipe.far)
+                server_socket = await self._connected()
+            transport, placeholder = await asyncio.get_running_loop().create_unix_connection(_Held, sock=server_socket)
+            placeholder.let_go(transport, pipe.far)
             await pipe.wait_closed()
         except (OSError, DatabaseError) as error:
             if not self._stopping:

@@ -34,11 +34,11 @@ class Health:
 
     async def watch(self, service: str) -> AsyncIterator[health_pb2.HealthCheckResponse]:
         """Yield the current health, and then every change."""
-        told = None
+        last_status = None
         while True:
             status = self._status(service)
-            if status != told:
-                told = status
+            if status != last_status:
+                last_status = status
                 yield health_pb2.HealthCheckResponse(status=status)
             if self._stopping.is_set():
                 return

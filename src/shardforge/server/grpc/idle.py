@@ -48,13 +48,13 @@ class IdleSessions:
 
     def take(self, key: Hashable) -> CallSession | None:
         """Remove and return a pooled session with this key, if there is one."""
-        alike = self._by_key.get(key)
-        if alike is None:
+        pooled = self._by_key.get(key)
+        if pooled is None:
             return None
-        if len(alike) == 1:
+        if len(pooled) == 1:
             del self._by_key[key]
         self._count -= 1
-        return alike.pop()
+        return pooled.pop()
 
     def keep(self, key: Hashable, suspended: CallSession) -> None:
         """Add a suspended session to the pool."""
@@ -69,7 +69,7 @@ class IdleSessions:
         """Drop all pooled sessions."""
         if self._expiry is not None:
             self._expiry.cancel()
-        for alike in self._by_key.values():
-            for one in alike:
+        for pooled in self._by_key.values():
+            for one in pooled:
                 one.drop()
         self._by_key, self._count, self._expiry = {}, 0, None

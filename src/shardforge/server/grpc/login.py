@@ -18,7 +18,7 @@ from shardforge.server.grpc.connection import Connection
 from shardforge.server.grpc.tokens import ExpiredError
 from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import Verifier, unknown_verifier
+from shardforge.sql.catalog.passwords import Verifier, mock_verifier
 from shardforge.v1 import database_pb2 as pb
 from shardforge.versions import ClusterVersion
 
@@ -65,13 +65,13 @@ class Authenticator:
             _check_login(role, user)
             return pb.LogInResponse(token=token_of(user, ""))
         verifiers = await self._logins.verifiers(instance, role)
-        exchange = ScramExchange(user, verifiers, unknown_verifier(user, await self._sessions.login_key(instance)))
+        exchange = ScramExchange(user, verifiers, mock_verifier(user, await self._sessions.login_key(instance)))
         nonce = request.nonce if request.client_final else connection.signer.sign(_begun(request), NONCE_SECONDS)
         server_first = exchange.first(request.client_first, nonce)
         if not request.client_final:
             return pb.LogInResponse(server_first=server_first, nonce=nonce)
         server_final = await self._judge(connection, attempt, exchange, request.client_final)
-        signature = connection.signer.sign(_proven(_check_login(role, user), verifiers), TOKEN_SECONDS)
+        signature = connection.signer.sign(_token_payload(_check_login(role, user), verifiers), TOKEN_SECONDS)
         return pb.LogInResponse(server_final=server_final, token=token_of(user, signature))
 
     async def _judge(self, connection: Connection, attempt: Attempt, exchange: ScramExchange, proof: bytes) -> bytes:
@@ -103,7 +103,7 @@ class Authenticator:
         role = instance.catalog.role_named(attempt.user)
         try:
             if await self._logins.needs_password(instance, attempt):
-                connection.signer.check(_proven(role, await self._logins.verifiers(instance, role)), signature)
+                connection.signer.check(_token_payload(role, await self._logins.verifiers(instance, role)), signature)
             return _check_login(role, attempt.user)
         except ExpiredError:
             raise  # this is routine, and not a password guess
@@ -117,7 +117,7 @@ def _begun(request: pb.LogInRequest) -> object:
     return "nonce", request.user, request.client_first
 
 
-def _proven(role: Role | None, verifiers: tuple[Verifier, ...]) -> object:
+def _token_payload(role: Role | None, verifiers: tuple[Verifier, ...]) -> object:
     """Return the data that a token's signature covers.
 
     It changes with the password, or if the role is recreated, so either invalidates the token.

@@ -14,7 +14,7 @@ PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
 
 Its first and last calls are audited.
 """
-_SHOWN: Final = frozenset(
+_LOGGED_FIELDS: Final = frozenset(
     {
         "destination",
         "full",
@@ -40,7 +40,7 @@ def described(method: str, data: bytes) -> tuple[str, dict[str, object]]:
         return method, {}
     if method == "Operate":
         return request.method, {}
-    return method, {field.name: _shown(value) for field, value in request.ListFields() if field.name in _SHOWN}
+    return method, {field.name: _shown(value) for field, value in request.ListFields() if field.name in _LOGGED_FIELDS}
 
 
 def _shown(value: object) -> object:

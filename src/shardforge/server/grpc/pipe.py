@@ -62,7 +62,7 @@ class End(asyncio.Protocol):
             return 0
         return sum(map(len, self._early)) + self.transport.get_write_buffer_size()
 
-    def release_early(self) -> None:
+    def flush_early_data(self) -> None:
         """Forward the early data, now that the other end is connected."""
         early, self._early = self._early, []
         for data in early:
@@ -108,7 +108,7 @@ class Pipe:
         for end in (self.near, self.far):
             assert end.transport is not None, "joined"
             end.transport.resume_reading()
-            end.release_early()
+            end.flush_early_data()
 
     def lost(self) -> None:
         """Mark the pipe as closed, because one end was lost."""

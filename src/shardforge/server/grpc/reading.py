@@ -46,11 +46,11 @@ class Reader:
             raise NetworkError("the request ends early", "08P01")
         if not announced.is_compressed:
             return data
-        if len(data) <= SHORT_BYTES and (length := _length_of(data, SHORT_BYTES)) <= SHORT_BYTES:
+        if len(data) <= SHORT_BYTES and (length := _decompressed_length(data, SHORT_BYTES)) <= SHORT_BYTES:
             await self._reserve(length, admit)
             return _decompressed(data, length)
         await admit()
-        length = await asyncio.to_thread(_length_of, data, REQUEST_BYTES_MAX)
+        length = await asyncio.to_thread(_decompressed_length, data, REQUEST_BYTES_MAX)
         await self._reserve(length, admit, kept=len(data))
         plain = await asyncio.to_thread(_decompressed, data, length)
         self._reservation.arrived()
@@ -107,7 +107,7 @@ async def admit_all() -> None:
     """Allow long messages, for a caller that has logged in."""
 
 
-def _length_of(data: bytes, maximum: int) -> int:
+def _decompressed_length(data: bytes, maximum: int) -> int:
     """Return the decompressed length of data, without keeping the output. Stops counting beyond `maximum`."""
     decompressor, length = zlib.decompressobj(_GZIP_OR_DEFLATE), 0
     try:

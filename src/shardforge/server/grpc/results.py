@@ -67,9 +67,9 @@ class Shapes:
         """Return the shape for rows with these columns."""
         settings = self._settings
         catalog = settings.catalog
-        now = settings.meaning_version, catalog
-        if now != self._valid_for or len(self._shapes) > REMEMBERED_MAX:
-            self._valid_for = now
+        version = settings.meaning_version, catalog
+        if version != self._valid_for or len(self._shapes) > REMEMBERED_MAX:
+            self._valid_for = version
             self._shapes.clear()
         found = self._shapes.get(id(columns))
         if found is None:
@@ -104,13 +104,13 @@ class Collector:
 
     def begin(self, description: bytes) -> None:
         """Buffer the columns. Raises QueryError 54000."""
-        self._keep(description)
+        self._buffer(description)
 
     async def add(self, rows: bytes) -> None:
         """Buffer rows. Raises QueryError 54000."""
-        self._keep(rows)
+        self._buffer(rows)
 
-    def _keep(self, piece: bytes) -> None:
+    def _buffer(self, piece: bytes) -> None:
         self._size += len(piece)
         if self._size > self._bytes_max:
             raise QueryError(

@@ -101,10 +101,10 @@ def _write_row(
     out: BytesWriter, cell: BytesWriter, row: Row, columns: list[Column], tags: bytes, parts: list[bytes]
 ) -> None:
     """Write the values of a Row. For a large row, `out` holds only the end, and `parts` gets everything before it."""
-    place: i64 = 0
+    index: i64 = 0
     for column in columns:
-        tag: i64 = tags[place]
-        place += 1
+        tag: i64 = tags[index]
+        index += 1
         value = write_cell(cell, row, column)
         out.append(_VALUE)
         if value is None:

@@ -138,7 +138,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         """Return the handler for any call. It works on serialized messages."""
-        method = self._methods.get(handler_call_details.method, _unknown)
+        method = self._methods.get(handler_call_details.method, _unknown_method)
 
         async def handle(_requests: object, context: Context) -> None:
             try:
@@ -200,8 +200,8 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         """Send the status document. Row keys are removed from it unless the caller is a superuser."""
         is_superuser = await self._admit_observer(call)
         status = await self._cluster.status()
-        shown = status if is_superuser else for_anybody(status)
-        await call.send(answer(pb.GetClusterStatusResponse(json=json.dumps(shown))))
+        visible = status if is_superuser else for_anybody(status)
+        await call.send(answer(pb.GetClusterStatusResponse(json=json.dumps(visible))))
 
     async def _get_metrics(self, call: Call) -> None:
         await self._admit_observer(call)
@@ -280,10 +280,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         Returns whether the caller is treated as a superuser. While this node has no majority, its copy of the password
         may be outdated, so a password then grants only what an ordinary role may see.
         """
-        sessions, client = self._sessions, self._client(call)
+        sessions, origin = self._sessions, self._client(call)
         given = credentials_in(call.metadata)
         await call.reader.only(admit_nobody)
-        if given.user == SUPERUSER and (sessions.logins.is_secret(given.password) or sessions.trusts(client)):
+        if given.user == SUPERUSER and (sessions.logins.is_secret(given.password) or sessions.trusts(origin)):
             return True
         return (await self._log_in(call, await sessions.for_status(), "")).role.superuser and sessions.serves
 
@@ -307,8 +307,8 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         """Log in the caller of an SQL call, and read its request. Raises DatabaseError."""
         sessions = self._sessions
         self._client(call)
-        follows = sessions.stale_reads is not None and sessions.stale_reads.follows
-        if not follows and not sessions.config.security.rules:
+        has_follower_reads = sessions.stale_reads is not None and sessions.stale_reads.follows
+        if not has_follower_reads and not sessions.config.security.rules:
             instance = await sessions.serving()
             caller = await self._log_in(call, instance, "")
             return instance, caller, await read_large(kind, await call.reader.only(admit_all))
@@ -319,25 +319,25 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return instance, await self._log_in(call, instance, database), message
 
     async def _log_in(self, call: Call, instance: Instance, database: str) -> Caller:
-        client, given = self._client(call), credentials_in(call.metadata)
+        origin, credentials = self._client(call), credentials_in(call.metadata)
         role = await self._authenticator.role_of(
-            call.connection, instance, Attempt(client, given.user, database), given
+            call.connection, instance, Attempt(origin, credentials.user, database), credentials
         )
         self._gateway.note_login(call.connection)
-        return Caller(client, given, role, str(dict(call.metadata).get(TRACEPARENT, "")))
+        return Caller(origin, credentials, role, str(dict(call.metadata).get(TRACEPARENT, "")))
 
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
         """Authenticate the caller for any database that admits it, so that a long request may be read.
 
         The real database is named in the request, which has not been read yet. The caller logs in to it afterwards.
         """
-        sessions, client = self._sessions, self._client(call)
+        sessions, origin = self._sessions, self._client(call)
         stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None
         instance = stale or await sessions.serving()
         chosen = user
         for database in [one.name for one in instance.catalog.databases()]:
             try:
-                is_open = not await sessions.logins.needs_password(instance, Attempt(client, user, database))
+                is_open = not await sessions.logins.needs_password(instance, Attempt(origin, user, database))
             except NetworkError:
                 continue
             chosen = database
@@ -350,16 +350,16 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         stale_reads = self._sessions.stale_reads
         if stale_reads is None or not stale_reads.follows:
             return None
-        given = dict(message.settings)
+        settings = dict(message.settings)
         if isinstance(message, pb.ExecuteTransactionRequest):
             if message.commit_key:
                 return None  # it writes
             if message.read_only:
-                given.setdefault(READ_ONLY, "on")
-        return await follower_of(self._sessions, user, message.database or user, given)
+                settings.setdefault(READ_ONLY, "on")
+        return await follower_of(self._sessions, user, message.database or user, settings)
 
 
-async def _unknown(call: Call) -> None:
+async def _unknown_method(call: Call) -> None:
     await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
 

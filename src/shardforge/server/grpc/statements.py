@@ -20,7 +20,7 @@ from shardforge.server.lock_wait_log import log_deadlock
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.results.outcome import Outcome
-from shardforge.sql.session.transaction.commit_key import is_failed_repetition
+from shardforge.sql.session.transaction.commit_key import is_failed_duplicate
 from shardforge.sql.session.transaction.retry import repeated
 from shardforge.sql.types.encodings import UTF8
 from shardforge.unpatched import perf_counter
@@ -48,11 +48,11 @@ class RepetitionFailed(Exception):  # noqa: N818  # an outcome
 class Run:
     """Runs the statements of one call in its session."""
 
-    def __init__(self, log: StatementLog, kept: CallSession, call: Call, traceparent: str) -> None:
+    def __init__(self, log: StatementLog, call_session: CallSession, call: Call, traceparent: str) -> None:
         self._log = log
         self._traceparent = traceparent
-        self._kept = kept
-        self._session = kept.session
+        self._kept = call_session
+        self._session = call_session.session
         self._call = call
         self.failure: DatabaseError | None = None
         """The error of a failed statement. It takes precedence if the call is cancelled afterwards."""
@@ -64,9 +64,9 @@ class Run:
 
     async def control(self, sql: str) -> None:
         """Run an internal statement, such as BEGIN."""
-        await self._guarded(sql, partial(self._plain, sql))
+        await self._guarded(sql, partial(self._run_internal, sql))
 
-    async def _plain(self, sql: str) -> None:
+    async def _run_internal(self, sql: str) -> None:
         prepared = self._session.prepare(sql)
         assert prepared is not None, "a statement"
         await self._session.run(prepared)
@@ -76,7 +76,7 @@ class Run:
 
         With `own`, it runs in its own transaction instead of the call's.
         """
-        return self._guarded(sql, lambda: preemptible(self._whole(sql, values, sink, own=own)))
+        return self._guarded(sql, lambda: preemptible(self._run_statement(sql, values, sink, own=own)))
 
     async def alone(self, sql: str, values: Sequence[pb.Value], sink: RevocableSink) -> str:
         """Like `statement`, but in its own transaction, which is then committed."""
@@ -94,8 +94,8 @@ class Run:
             failure = error
         return await repeated(self._session, failure, sink.take_back, attempt)
 
-    async def _whole(self, sql: str, values: Sequence[pb.Value], sink: Sink, *, own: bool) -> str:
-        session, begun = self._session, perf_counter()
+    async def _run_statement(self, sql: str, values: Sequence[pb.Value], sink: Sink, *, own: bool) -> str:
+        session, started = self._session, perf_counter()
         if values and session.settings.client_encoding != UTF8:
             raise unsupported("a client_encoding other than UTF8 over gRPC")
         given = parameters_of(values, self._type_named)
@@ -115,10 +115,10 @@ class Run:
             sending = self._send(outcome, sink)
             tag = await (sending if outcome.packed_batches is None else undone_by(sending, outcome.discard))
         except DatabaseError as error:
-            if not own and await is_failed_repetition(session, error):
+            if not own and await is_failed_duplicate(session, error):
                 raise RepetitionFailed from error
             raise
-        self._log.done(session, prepared, perf_counter() - begun, tag, self._traceparent)
+        self._log.done(session, prepared, perf_counter() - started, tag, self._traceparent)
         return tag
 
     def _type_named(self, name: str) -> int:
@@ -191,11 +191,11 @@ class Run:
     async def _failed(self, error: DatabaseError) -> DatabaseError:
         session = self._session
         self.failure = error
-        self.failure = error = await followed_by(self._examined(error), session.fail)
+        self.failure = error = await followed_by(self._root_cause(error), session.fail)
         self._log.failed(session, "grpc", error, self._traceparent)
         return error
 
-    async def _examined(self, error: DatabaseError) -> DatabaseError:
+    async def _root_cause(self, error: DatabaseError) -> DatabaseError:
         await log_deadlock(self._session.instance, error)
         return await self._session.cause_of(error)
 

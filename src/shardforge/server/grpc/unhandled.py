@@ -20,7 +20,7 @@ class Unhandled:
         self._numbers = count()
         self._streams: dict[str, tuple[int, Stream]] = {}
         """Keyed by tag, each with its arrival number."""
-        self._firsts: dict[Stream, int] = {}
+        self._first_calls: dict[Stream, int] = {}
         """The arrival number of each waiting call that is the first on its connection."""
 
     def __len__(self) -> int:
@@ -34,7 +34,7 @@ class Unhandled:
         number = next(self._numbers)
         self._streams[stream.tag] = number, stream
         if is_first:
-            self._firsts[stream] = number
+            self._first_calls[stream] = number
 
     def take(self, tag: str) -> Stream | None:
         """Remove and return the call with this tag, for its handler.
@@ -45,8 +45,8 @@ class Unhandled:
         if tag not in self._streams:
             return None
         number, stream = self._streams[tag]
-        for first, later in self._firsts.items():
-            if later >= number:
+        for first, arrival in self._first_calls.items():
+            if arrival >= number:
                 first.connection.ticket.renew()
         self.discard(stream)
         return stream
@@ -54,4 +54,4 @@ class Unhandled:
     def discard(self, stream: Stream) -> None:
         """Remove a call that no longer needs a handler."""
         self._streams.pop(stream.tag, None)
-        self._firsts.pop(stream, None)
+        self._first_calls.pop(stream, None)

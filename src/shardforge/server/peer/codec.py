@@ -72,8 +72,8 @@ def proofs(secret: str, hello: bytes, challenge: bytes, dialled: int) -> tuple[b
     The proofs cover the id of the `dialled` node, or 0 for any node. So an attacker who listens at one member's address
     cannot relay them to another member.
     """
-    said = _encoder.encode((hello, challenge, dialled))
-    dialler, answerer = (hmac.digest(secret.encode(), side + said, "sha256") for side in (b"D", b"A"))
+    transcript = _encoder.encode((hello, challenge, dialled))
+    dialler, answerer = (hmac.digest(secret.encode(), side + transcript, "sha256") for side in (b"D", b"A"))
     return dialler, answerer
 
 

@@ -53,7 +53,7 @@ _pack_head: Final = struct.Struct("!IB").pack
 _pack_call: Final = struct.Struct("!QB").pack
 _pack_id: Final = struct.Struct("!Q").pack
 _crc_of: Final = google_crc32c.value
-_crc_on: Final = google_crc32c.extend
+_crc_extend: Final = google_crc32c.extend
 
 
 def malformed(what: str) -> NetworkError:
@@ -66,8 +66,8 @@ def parts(kind: int, first: bytes, rest: bytes) -> tuple[bytes, bytes]:
     length = len(first) + len(rest)
     if length > PAYLOAD_BYTES_MAX:
         raise NetworkError(f"a message of {length} bytes to another node is too large", "54000")
-    checked = _pack_head(length, kind) + first
-    crc = _crc_of(checked + rest) if length <= JOINED_BYTES_MAX else _crc_on(_crc_of(checked), rest)
+    prefix = _pack_head(length, kind) + first
+    crc = _crc_of(prefix + rest) if length <= JOINED_BYTES_MAX else _crc_extend(_crc_of(prefix), rest)
     return _pack_header(length, kind, crc) + first, rest
 
 
@@ -105,10 +105,10 @@ def read_frame(data: bytes, offset: int, end: int) -> Frame:
 def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
     """Verify the checksum of a frame whose payload is in pieces, and return its kind. Raises NetworkError."""
     length, kind, crc = _HEADER.unpack(header)
-    found = _crc_of(_pack_head(length, kind))
+    actual_crc = _crc_of(_pack_head(length, kind))
     for piece in payload:
-        found = _crc_on(found, piece)
-    if found != crc:
+        actual_crc = _crc_extend(actual_crc, piece)
+    if actual_crc != crc:
         raise malformed("the checksum does not match")
     return int(kind)
 
@@ -122,16 +122,16 @@ class FrameReader:
         self._held = 0
         self._needed = 0
         """The pieces are not parsed until they total this many bytes."""
-        self._large = b""
+        self._large_header = b""
         """The header of a pending large frame, in which case the pieces start with its payload. Otherwise empty."""
         self._payload_bytes_max = payload_bytes_max
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes. Raises NetworkError 08P01."""
-        if self._held or self._large:
+        if self._held or self._large_header:
             self._pieces.append(data)
             self._held += len(data)
-            if self._held < self._needed or self._large:
+            if self._held < self._needed or self._large_header:
                 return []
             data = b"".join(self._pieces)
             self._pieces, self._held = [], 0
@@ -145,7 +145,7 @@ class FrameReader:
             end = start + HEADER_BYTES + payload_length(data, start, self._payload_bytes_max)
             if end > total:
                 if end - start > LARGE_BYTES:
-                    self._large = data[start : start + HEADER_BYTES]
+                    self._large_header = data[start : start + HEADER_BYTES]
                     start += HEADER_BYTES
                 self._needed = end - start
                 break
@@ -158,16 +158,16 @@ class FrameReader:
     @property
     def has_large(self) -> bool:
         """Whether a large frame has fully arrived. No further frames are parsed until `behind_large` is called."""
-        return bool(self._large) and self._held >= self._needed
+        return bool(self._large_header) and self._held >= self._needed
 
     def large_frame(self) -> tuple[bytes, list[bytes]]:
         """Return the header of the large frame, and its payload in pieces."""
-        return self._large, sliced.divided(self._pieces, self._needed)[0]
+        return self._large_header, sliced.divided(self._pieces, self._needed)[0]
 
     def behind_large(self) -> list[Frame]:
         """Drop the large frame, and return the complete frames after it. Raises NetworkError 08P01."""
         rest = sliced.divided(self._pieces, self._needed)[1]
-        self._large, self._pieces, self._held = b"", [], 0
+        self._large_header, self._pieces, self._held = b"", [], 0
         return self._cut(b"".join(rest))
 
 

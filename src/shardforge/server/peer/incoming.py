@@ -91,7 +91,7 @@ class Incoming(asyncio.Protocol):
         self.transport: asyncio.Transport
         self._handlers = handlers
         self._take = take
-        self._tell_lost = lost
+        self._on_lost = lost
         self._stranger = stranger
         self._reader = FrameReader(HELLO_BYTES_MAX) if stranger else FrameReader()
         self._ticket = ticket
@@ -102,7 +102,7 @@ class Incoming(asyncio.Protocol):
         self._waiting = 0
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
-        self._flush_comes = False
+        self._flush_scheduled = False
         self._writable = True
         self._lost = False
 
@@ -122,20 +122,20 @@ class Incoming(asyncio.Protocol):
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
-            join_large(self._reader, self.transport, self._take_frame, self._receive)
+            join_large(self._reader, self.transport, self._handle_frame, self._receive)
 
     def _receive(self, received: Frames) -> None:
-        flush_came, self._flush_comes = self._flush_comes, True
+        was_scheduled, self._flush_scheduled = self._flush_scheduled, True
         try:
             for kind, payload in received():
-                self._take_frame(kind, payload, b"")
+                self._handle_frame(kind, payload, b"")
         except DatabaseError as error:
             log.warning("node %d: %s", self.node, error.message)
             self.transport.abort()
-        if not flush_came:
+        if not was_scheduled:
             self._flush()
 
-    def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
+    def _handle_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
         """Deliver a frame or answer a call. For a large frame, the body is in `large_body` and not in the payload."""
         if self._is_anonymous and not self._ticket.hold(self._held()):
             raise NetworkError("too many calls from an unauthenticated caller", "53300")
@@ -165,7 +165,7 @@ class Incoming(asyncio.Protocol):
         """Drop the unsent responses, and report the loss."""
         self._lost = True
         self._unsent.clear()
-        self._tell_lost(self)
+        self._on_lost(self)
 
     # ---- responses -------------------------------------------------------------------------------
 
@@ -203,13 +203,13 @@ class Incoming(asyncio.Protocol):
             self._refuse(call_id, method, error)
 
     def _await(self, call_id: int, method: bytes, answer: Awaitable[bytes]) -> None:
-        coming = answer if isinstance(answer, asyncio.Future) else asyncio.ensure_future(answer)  # noqa: TID251
+        future = answer if isinstance(answer, asyncio.Future) else asyncio.ensure_future(answer)  # noqa: TID251
         if self._waiting >= WAITING_MAX:
-            coming.cancel()
+            future.cancel()
             raise NetworkError("too many calls are under way", "53300")
         self._waiting += 1
-        self._handlers.waiting.add(coming)  # keeps it referenced, and lets `close` cancel it
-        coming.add_done_callback(partial(self._answered, call_id, method))
+        self._handlers.waiting.add(future)  # keeps it referenced, and lets `close` cancel it
+        future.add_done_callback(partial(self._answered, call_id, method))
 
     def _answered(self, call_id: int, method: bytes, answer: asyncio.Future[bytes]) -> None:
         self._waiting -= 1
@@ -235,12 +235,12 @@ class Incoming(asyncio.Protocol):
         self._unsent.append(head)
         self._unsent.append(rest)
         self._unsent_bytes += len(rest)
-        if not self._flush_comes:
-            self._flush_comes = True
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._flush_comes = False
+        self._flush_scheduled = False
         if self._unsent and self._writable and not self.transport.is_closing():
             for data in gathered(self._unsent, self._unsent_bytes):
                 self.transport.write(data)

@@ -24,16 +24,16 @@ def join_large(
 ) -> None:
     """Pass the reader's large frame to `take_large`, and the frames after it to `receive`."""
 
-    def behind(made: asyncio.Future[Large]) -> list[Frame]:
-        take_large(*made.result())
+    def behind(future: asyncio.Future[Large]) -> list[Frame]:
+        take_large(*future.result())
         return reader.behind_large()
 
-    def go_on(made: asyncio.Future[Large]) -> None:
+    def go_on(future: asyncio.Future[Large]) -> None:
         if transport.is_closing():
-            made.exception()  # ignore corruption, since the connection is closing
+            future.exception()  # ignore corruption, since the connection is closing
             return
         transport.resume_reading()
-        receive(partial(behind, made))
+        receive(partial(behind, future))
 
     transport.pause_reading()
     asyncio.get_running_loop().run_in_executor(None, joined, *reader.large_frame()).add_done_callback(go_on)

@@ -86,7 +86,7 @@ class PeerNetwork(Endpoint):
         """The random id (`Hello.run`) of the process that responded when each node was last dialled."""
         self._unknown_dropped = 0
         self._other_sent = 0
-        self._gone_reconnects = 0
+        self._removed_peer_reconnects = 0
         self._incoming: dict[NodeId, Incoming] = {}
         self._strangers: set[Incoming] = set()
         self._tasks = Tasks()
@@ -96,28 +96,28 @@ class PeerNetwork(Endpoint):
         super().use_key(key)
         if key.required:
             for link in [link for link in self._incoming.values() if link.standing < TrustLevel.PROVEN]:
-                self._send_away(link)
+                self._close_incoming(link)
             for link in [*self._incoming.values(), *self._strangers]:
                 if link.standing is TrustLevel.PROVEN and link.secret not in key.accepted:
-                    self._send_away(link)
+                    self._close_incoming(link)
 
     def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
         """Use these certificates from now on. Unless `mixed` is set, close the connections without TLS."""
         self._tls, self._mixed_tls = tls, mixed
-        if not self._demands_tls:
+        if not self._requires_tls:
             return
         for link in [*self._incoming.values(), *self._strangers]:
             if link.standing is not TrustLevel.CERTIFIED:
-                self._send_away(link)
+                self._close_incoming(link)
         for node in self._dialled_in_clear & self._peers.keys():
             self._peers[node].drop_link()
         self._dialled_in_clear.clear()
 
     @property
-    def _demands_tls(self) -> bool:
+    def _requires_tls(self) -> bool:
         return self._tls is not None and not self._mixed_tls
 
-    def _send_away(self, link: Incoming) -> None:
+    def _close_incoming(self, link: Incoming) -> None:
         if self._incoming.get(link.node) is link:
             del self._incoming[link.node]  # a member redials immediately, so it is not reported as lost
         link.transport.abort()
@@ -140,7 +140,7 @@ class PeerNetwork(Endpoint):
         elif node != self.node and not self._closed:
             self._peers[node] = Peer(node, address, self._dial, self._random, self._queue_bytes_max)
             self._peers[node].on_broken = lambda: self._break(node)
-            self._peers[node].on_frame = self._take_returned
+            self._peers[node].on_frame = self._on_return_frame
 
     def forget(self, node: NodeId) -> None:
         """Close the connections with a node that has left."""
@@ -148,7 +148,7 @@ class PeerNetwork(Endpoint):
         if peer is not None:
             self._unknown_dropped += peer.frames_dropped
             self._other_sent += peer.frames_sent
-            self._gone_reconnects += max(0, peer.links - 1)
+            self._removed_peer_reconnects += max(0, peer.links - 1)
             peer.close()
         link = self._incoming.pop(node, None)
         if link is not None:
@@ -175,7 +175,7 @@ class PeerNetwork(Endpoint):
         peer = self._peers.get(node)
         if peer is not None:
             return peer.call(method, body, seconds)
-        return refused(_unknown(node))
+        return refused(_unknown_address_error(node))
 
     def progress(self, node: NodeId) -> int:
         """Return a counter that increases while the connection to a node works."""
@@ -201,7 +201,7 @@ class PeerNetwork(Endpoint):
         secret = self._key.secret if proves else ""
 
         async def dial_anybody(_: NodeId, address: str) -> Handshake:
-            dialled = await self._dialled(address, NodeId(0), Hello("", self.node), secret)
+            dialled = await self._dial_address(address, NodeId(0), Hello("", self.node), secret)
             if dialled.proven or not secret:
                 return dialled.handshake
             dialled.handshake.transport.abort()
@@ -219,7 +219,7 @@ class PeerNetwork(Endpoint):
 
     async def hello_of(self, address: str) -> Hello:
         """Return the HELLO of the node at an address, whichever release it runs. Raises DatabaseError."""
-        dialled = await self._dialled(address, NodeId(0), Hello("", self.node, lowest=1), "")
+        dialled = await self._dial_address(address, NodeId(0), Hello("", self.node, lowest=1), "")
         dialled.handshake.transport.abort()
         return dialled.hello
 
@@ -231,7 +231,7 @@ class PeerNetwork(Endpoint):
         return Traffic(
             self._other_sent + sum(peer.frames_sent for peer in peers),
             self._unknown_dropped + sum(peer.frames_dropped for peer in peers),
-            self._gone_reconnects + sum(max(0, peer.links - 1) for peer in peers),
+            self._removed_peer_reconnects + sum(max(0, peer.links - 1) for peer in peers),
         )
 
     def connected(self, node: NodeId) -> bool:
@@ -260,7 +260,7 @@ class PeerNetwork(Endpoint):
         hello = Hello(
             self.cluster_id, self.node, self.cluster_version(), address=self.own_address(), claim=claim, run=run
         )
-        handshake, theirs, proven, _ = await self._dialled(address, node, hello, self._key.secret)
+        handshake, theirs, proven, _ = await self._dial_address(address, node, hello, self._key.secret)
         if theirs.node != node or theirs.cluster_id != self.cluster_id:
             handshake.transport.abort()
             raise NetworkError(
@@ -287,7 +287,7 @@ class PeerNetwork(Endpoint):
         if not self.claims.holds:
             raise NetworkError(f"the process does not hold the id of node {self.node} at present", "57P03")
 
-    async def _dialled(self, address: str, node: NodeId, hello: Hello, secret: str) -> Dialled:
+    async def _dial_address(self, address: str, node: NodeId, hello: Hello, secret: str) -> Dialled:
         try:
             dialled = await dial(address, node, hello, None if self._tls is None else self._tls[1], secret)
         except TlsMismatchError:
@@ -298,7 +298,7 @@ class PeerNetwork(Endpoint):
             if self._tls is not None and error.sqlstate == "08006" and (problem := self.own_problem()):
                 raise NetworkError(f"{address} cannot accept this node: {problem}", "28000") from error
             raise
-        if self._demands_tls and not authenticated(dialled.handshake.transport):  # TLS became required while dialling
+        if self._requires_tls and not authenticated(dialled.handshake.transport):  # TLS became required while dialling
             dialled.handshake.transport.abort()
             raise tls_mismatch(here=True)
         return dialled
@@ -310,7 +310,7 @@ class PeerNetwork(Endpoint):
         return Handshake(lambda handshake: self._tasks.spawn(self._greet(handshake)), ticket)
 
     async def _greet(self, handshake: Handshake) -> None:
-        making: list[Callable[[], asyncio.Protocol]] = []
+        factories: list[Callable[[], asyncio.Protocol]] = []
 
         def judge(hello: Hello, standing: TrustLevel, secret: str) -> Hello:
             if hello.cluster_id and len(self.callers) < CALLERS_MAX and _is_address(hello.address):
@@ -320,7 +320,7 @@ class PeerNetwork(Endpoint):
             if self.cluster_id and hello.cluster_id not in ("", self.cluster_id) and _is_address(hello.address):
                 self.note_foreign(hello.address, hello.cluster_id, standing)
             self._judge(hello, standing)
-            making.append(lambda: self._link(hello, standing, secret, handshake.ticket))
+            factories.append(lambda: self._link(hello, standing, secret, handshake.ticket))
             return Hello(self.cluster_id, self.node, claim=self.claims.own, run=self.claims.run)
 
         address = handshake.transport.get_extra_info("peername")
@@ -329,7 +329,7 @@ class PeerNetwork(Endpoint):
             theirs = await answer(
                 handshake, accepting, self.node, lambda: self._key.accepted, judge, mixed=self._mixed_tls
             )
-            handshake.hand_over(making[0])
+            handshake.hand_over(factories[0])
         except DatabaseError as error:
             self.greetings_failed += 1
             refusal = address and address[0], error.message
@@ -349,7 +349,7 @@ class PeerNetwork(Endpoint):
         if self.is_private and standing < TrustLevel.PROVEN:
             hint = "Commands need the password of its connection string in PGPASSWORD."
             raise NetworkError("this node admits only the program that runs it", "42501", hint=hint)
-        if self._demands_tls and standing is not TrustLevel.CERTIFIED:  # TLS became required during the handshake
+        if self._requires_tls and standing is not TrustLevel.CERTIFIED:  # TLS became required during the handshake
             raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:
             raise NetworkError("the node there is about to join", "57P03")
@@ -373,9 +373,9 @@ class PeerNetwork(Endpoint):
                 hint=KEY_HINT,
             )
         if hello.cluster_id:
-            self._judge_process(NodeId(hello.node), hello)
+            self._check_claim(NodeId(hello.node), hello)
 
-    def _judge_process(self, node: NodeId, hello: Hello) -> None:
+    def _check_claim(self, node: NodeId, hello: Hello) -> None:
         self._check_own_claim()
         if not self.claims.admit(node, hello.claim):
             raise NetworkError(f"another process has taken over as node {node}", "08006")
@@ -389,15 +389,15 @@ class PeerNetwork(Endpoint):
         if stranger:
             self._strangers.add(link)
             return link
-        earlier = self._incoming.get(node)
-        if earlier is not None:
-            earlier.transport.abort()  # so that older data cannot arrive after newer data
+        previous = self._incoming.get(node)
+        if previous is not None:
+            previous.transport.abort()  # so that older data cannot arrive after newer data
         self._incoming[node] = link
         return link
 
     # ---- callbacks from connections --------------------------------------------------------------
 
-    def _take_returned(self, node: NodeId, frame: bytes) -> None:
+    def _on_return_frame(self, node: NodeId, frame: bytes) -> None:
         # Else the sender may not have proved the key; dropping is safe, as requests are resent.
         if node in self._incoming:
             self.take_frame(node, frame)
@@ -421,5 +421,5 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def _unknown(node: NodeId) -> NetworkError:
+def _unknown_address_error(node: NodeId) -> NetworkError:
     return NetworkError(f"the address of node {node} is not known", "08006")

@@ -180,8 +180,8 @@ async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None
         async with asyncio.timeout(DIAL_SECONDS):
             _, handshake = await asyncio.get_running_loop().create_connection(Handshake, host, port)
             tune(handshake.transport)
-            await _ask_for_tls(handshake, host, tls)
-            return await _introduce(handshake, node, hello, secret if tls is None else "")
+            await _request_tls(handshake, host, tls)
+            return await _exchange_hellos(handshake, node, hello, secret if tls is None else "")
     except BaseException as error:
         if handshake is not None:
             handshake.transport.abort()
@@ -195,20 +195,20 @@ async def dial(address: str, node: int, hello: Hello, tls: ssl.SSLContext | None
         raise
 
 
-async def _ask_for_tls(handshake: Handshake, host: str, tls: ssl.SSLContext | None) -> None:
-    wanted = codec.CLEAR if tls is None else codec.TLS
-    handshake.transport.write(codec.MAGIC + wanted)
+async def _request_tls(handshake: Handshake, host: str, tls: ssl.SSLContext | None) -> None:
+    requested = codec.CLEAR if tls is None else codec.TLS
+    handshake.transport.write(codec.MAGIC + requested)
     agreed = await handshake.exactly(1)
     if agreed == codec.REFUSED:
         refusal = codec.read_refusal(await handshake.frame())
         raise TlsMismatchError(refusal.message, refusal.sqlstate, hint=refusal.hint)
-    if agreed != wanted:
+    if agreed != requested:
         raise frames.malformed("an answer to the magic")
     if tls is not None:
         await handshake.start_tls(tls, host)
 
 
-async def _introduce(handshake: Handshake, node: int, hello: Hello, secret: str) -> Dialled:
+async def _exchange_hellos(handshake: Handshake, node: int, hello: Hello, secret: str) -> Dialled:
     if secret:
         hello = replace(hello, nonce=secrets.token_bytes(NONCE_BYTES))
     handshake.transport.write(codec.hello_frame(hello))
@@ -278,13 +278,13 @@ async def _challenge(
     """Return the secret that the dialler has proved and our own proof of it, or empty values if it proved none."""
     challenge = secrets.token_bytes(NONCE_BYTES)
     handshake.transport.write(frames.frame(frames.CHALLENGE, challenge))
-    kind, given = await handshake.frame()
+    kind, their_proof = await handshake.frame()
     if kind != frames.PROOF:
         raise frames.malformed("no proof")
     for secret in accepted():  # fetched only now, because a key rotation may have finished during the wait
-        expected, own = codec.proofs(secret, hello, challenge, node)
-        if hmac.compare_digest(given, expected):
-            return secret, own
+        expected, our_proof = codec.proofs(secret, hello, challenge, node)
+        if hmac.compare_digest(their_proof, expected):
+            return secret, our_proof
     return "", b""
 
 
@@ -300,15 +300,15 @@ def tls_mismatch(*, here: bool) -> NetworkError:
 
 async def _agree_on_tls(handshake: Handshake, tls: ssl.SSLContext | None, *, mixed: bool) -> None:
     opening = await handshake.exactly(codec.OPENING_BYTES)
-    wanted = opening[-1:]
-    if opening[:-1] != codec.MAGIC or wanted not in (codec.TLS, codec.CLEAR):
+    requested = opening[-1:]
+    if opening[:-1] != codec.MAGIC or requested not in (codec.TLS, codec.CLEAR):
         raise frames.malformed("an opening")
-    if mixed and wanted == codec.CLEAR:
+    if mixed and requested == codec.CLEAR:
         tls = None
-    if wanted != (codec.CLEAR if tls is None else codec.TLS):
+    if requested != (codec.CLEAR if tls is None else codec.TLS):
         error = tls_mismatch(here=tls is not None)
         handshake.transport.write(codec.REFUSED + codec.refusal_frame(error))
         raise error
-    handshake.transport.write(wanted)
+    handshake.transport.write(requested)
     if tls is not None:
         await handshake.start_tls(tls, None)

@@ -56,17 +56,17 @@ class _Link(asyncio.Protocol):
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
-            join_large(self._reader, self.transport, self._take_frame, self._receive)
+            join_large(self._reader, self.transport, self._handle_frame, self._receive)
 
     def _receive(self, received: Frames) -> None:
         try:
             for kind, payload in received():
-                self._take_frame(kind, payload, b"")
+                self._handle_frame(kind, payload, b"")
         except NetworkError as error:
             log.warning("node %d: %s", self._peer.node, error.message)
             self.transport.abort()
 
-    def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
+    def _handle_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
         """Deliver a frame or a response. For a large frame, the body is in `large_body` and not in the payload."""
         if kind == frames.FRAME:
             self._peer.on_frame(self._peer.node, large_body or payload)
@@ -123,11 +123,11 @@ class Peer:
         self._calls: list[tuple[Unanswered, bytes, bytes]] = []
         """The queued calls, each with its frame in two parts."""
         self._call_bytes = 0
-        self._unanswered = UnansweredCalls(node, self._problem)
+        self._unanswered = UnansweredCalls(node, self._failure_message)
         self._link: _Link | None = None
-        self._flush_comes = False
+        self._flush_scheduled = False
         self._dialling: asyncio.Task[None] | None = None
-        self._pause = BACKOFF.first
+        self._backoff_seconds = BACKOFF.first
         self._hurried = Signal()
         self._closed = False
 
@@ -190,7 +190,7 @@ class Peer:
 
     def hurry(self) -> None:
         """Redial without backoff, because the node has just dialled us and is therefore up."""
-        self._pause = BACKOFF.first
+        self._backoff_seconds = BACKOFF.first
         self._hurried.send()
 
     def close(self) -> None:
@@ -199,22 +199,22 @@ class Peer:
         if self._dialling is not None:
             self._dialling.cancel()
         self.drop_link()
-        self._drop_waiting(NetworkError(f"the connection to node {self.node} was closed", "08006"))
+        self._drop_queued(NetworkError(f"the connection to node {self.node} was closed", "08006"))
 
     # ---- the connection --------------------------------------------------------------------------
 
     def _wake(self) -> None:
         if self._link is not None:
-            if not self._flush_comes:
-                self._flush_comes = True
+            if not self._flush_scheduled:
+                self._flush_scheduled = True
                 asyncio.get_running_loop().call_soon(self.flush)
         elif self._dialling is None and not self._closed:
             self._dialling = spawn(self._keep_dialling())
-            self._dialling.add_done_callback(self._dialled)
+            self._dialling.add_done_callback(self._on_dial_done)
 
     def flush(self) -> None:
         """Write the queued data. Frames go first, because elections must not wait behind a large call."""
-        self._flush_comes = False
+        self._flush_scheduled = False
         link = self._link
         if link is None or not link.writable:
             return
@@ -243,30 +243,30 @@ class Peer:
                 link = _Link(self, self._unanswered)
                 handshake.hand_over(lambda made=link: made)  # type: ignore[misc]  # a default is bound now
             except DatabaseError as error:
-                self._not_reached(error)
+                self._on_dial_failed(error)
             else:
                 if self.failure is not None:
                     log.info("node %d is reachable again at %s", self.node, address)
-                self.failure, self._pause, self._link = None, BACKOFF.first, link
+                self.failure, self._backoff_seconds, self._link = None, BACKOFF.first, link
                 self.links += 1
                 self.flush()
                 return
-            pause, self._pause = self._pause, BACKOFF.after(self._pause)
+            pause, self._backoff_seconds = self._backoff_seconds, BACKOFF.after(self._backoff_seconds)
             await self._hurried.wait(pause * self._random.uniform(0.5, 1))
             if not self._frames and not self._calls:
                 return
 
-    def _dialled(self, task: asyncio.Task[None]) -> None:
+    def _on_dial_done(self, task: asyncio.Task[None]) -> None:
         self._dialling = None
         if (task.cancelled() or task.exception() is None) and (self._frames or self._calls):
             self._wake()
 
-    def _not_reached(self, error: DatabaseError) -> None:
+    def _on_dial_failed(self, error: DatabaseError) -> None:
         if self.failure is None or self.failure.message != error.message:
             level = logging.INFO if error.sqlstate == "57P03" else logging.WARNING  # the node is just starting
             log.log(level if self.node else logging.DEBUG, "node %d is unreachable: %s", self.node, error.message)
         self.failure = error
-        self._drop_waiting(
+        self._drop_queued(
             NetworkError(f"node {self.node} cannot be reached: {error.message}", "08006", hint=error.hint)
         )
 
@@ -277,7 +277,7 @@ class Peer:
         self._link = None
         if not self._closed:
             log.info("the connection to node %d was lost%s", self.node, f": {exc}" if exc else "")
-        self._fail_answers(NetworkError(f"the connection to node {self.node} was lost", "08006"))
+        self._fail_calls(NetworkError(f"the connection to node {self.node} was lost", "08006"))
         if self._frames:
             self._wake()
 
@@ -286,19 +286,19 @@ class Peer:
         link, self._link = self._link, None
         if link is not None:
             link.transport.abort()
-            self._fail_answers(NetworkError(f"the connection to node {self.node} was closed", "08006"))
+            self._fail_calls(NetworkError(f"the connection to node {self.node} was closed", "08006"))
 
-    def _drop_waiting(self, error: DatabaseError) -> None:
+    def _drop_queued(self, error: DatabaseError) -> None:
         self.frames_dropped += len(self._frames)
         self._frames.clear()
         self._frame_bytes = 0
-        self._fail_answers(error)
+        self._fail_calls(error)
 
-    def _fail_answers(self, error: DatabaseError) -> None:
+    def _fail_calls(self, error: DatabaseError) -> None:
         self._calls.clear()
         self._call_bytes = 0
         self._unanswered.fail(error)
         self.on_broken()
 
-    def _problem(self) -> str:
+    def _failure_message(self) -> str:
         return "" if self.failure is None else self.failure.message

@@ -68,9 +68,9 @@ class UnansweredCalls:
     def _set_timer(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_due = loop.call_at(due, self._end_late), due
+        self._timer, self._timer_due = loop.call_at(due, self._expire_calls), due
 
-    def _end_late(self) -> None:
+    def _expire_calls(self) -> None:
         """Fail the calls that have timed out, and set the timer for the next deadline."""
         loop = asyncio.get_running_loop()
         now, due = loop.time(), inf
@@ -79,13 +79,13 @@ class UnansweredCalls:
             if call.answer.done():
                 del self._calls[call.id]
             elif call.due <= now:
-                self.refused(call.id, self._too_late(call))
+                self.refused(call.id, self._timeout_error(call))
             elif call.due < due:
                 due = call.due
         if due < inf:
             self._set_timer(loop, due)
 
-    def _too_late(self, call: Unanswered) -> NetworkError:
+    def _timeout_error(self, call: Unanswered) -> NetworkError:
         return NetworkError(
             f'node {self._node} has not answered "{call.method}" in {call.seconds:g} seconds',
             "08006",

@@ -33,7 +33,7 @@ READY: Final = {status: b"Z\0\0\0\x05" + status.encode() for status in "ITE"}
 """ReadyForQuery by transaction status: idle, in a transaction, in a failed one."""
 _COMPLETE: Final[dict[str, bytes]] = {}
 """A cache of CommandComplete messages by tag. An `lru_cache` would need a slow call from compiled code."""
-_TAGS_KEPT: Final = 256
+_CACHED_TAGS_MAX: Final = 256
 
 
 def message(kind: bytes, body: bytes) -> bytes:
@@ -65,7 +65,7 @@ def command_complete(tag: str) -> bytes:
     """CommandComplete: a statement has finished, although its transaction may still be open."""
     found = _COMPLETE.get(tag)
     if found is None:
-        if len(_COMPLETE) >= _TAGS_KEPT:
+        if len(_COMPLETE) >= _CACHED_TAGS_MAX:
             _COMPLETE.clear()
         found = _COMPLETE[tag] = message(b"C", tag.encode() + b"\0")
     return found
@@ -85,7 +85,7 @@ def row_description(columns: Iterable[tuple[bytes, int, int, int, int, int, int]
     return message(b"T", _INT16(len(fields)) + b"".join(fields))
 
 
-CELLS_AT_ONCE: Final = 4096
+CELLS_PER_YIELD: Final = 4096
 
 
 def data_rows(
@@ -101,11 +101,11 @@ def data_rows(
     for row in rows:
         assert len(row) == columns, "a row has a value for each column"
         cells += columns
-        if cells > CELLS_AT_ONCE:
+        if cells > CELLS_PER_YIELD:
             cells = 0
             yield_point()
         pieces.append(kind)
-        place = len(pieces)
+        size_index = len(pieces)
         pieces.append(count)
         pieces.append(count)
         size = 6 + 4 * columns
@@ -117,24 +117,24 @@ def data_rows(
                 and len(value) > LARGE_BYTES
                 and encoders[column] in IN_PIECES
             ):
-                first, encode = IN_PIECES[encoders[column]]
-                at, length = len(pieces), len(first)
+                prefix, encode = IN_PIECES[encoders[column]]
+                length_index, length = len(pieces), len(prefix)
                 pieces.append(_NULL)
-                pieces.append(first)
+                pieces.append(prefix)
                 for start in range(0, len(value), LARGE_BYTES):
                     data = encode(value[start : start + LARGE_BYTES])
                     length += len(data)
                     pieces.append(data)
                     yield_point()
                 size += length
-                pieces[at] = length.to_bytes(4, "big")
+                pieces[length_index] = length.to_bytes(4, "big")
             else:
                 data = encoders[column](value)
                 length = len(data)
                 size += length
                 pieces.append(length.to_bytes(4, "big"))
                 pieces.append(data)
-        pieces[place] = size.to_bytes(4, "big")  # the length is known only now
+        pieces[size_index] = size.to_bytes(4, "big")  # the length is known only now
         total += size + 1
         cells += size >> 10  # a kilobyte costs about as much as a cell
     return total

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.sql.types.encodings import decode, encode_anyhow
+from shardforge.sql.types.encodings import decode, encode_lossy
 
 _STRINGS: Final = {ord("Q"): 1, ord("P"): 2, ord("B"): 2, ord("D"): 1, ord("C"): 1, ord("E"): 1, ord("f"): 1}
 """The number of strings at the start of each type of client message."""
@@ -35,7 +35,7 @@ def to_client(message: bytes, encoding: str) -> bytes:
     """
     if message.isascii():
         return message
-    binary = _HEAD + 4 if message[:1] == b"A" else _HEAD  # a notification starts with a 4-byte process id
-    text = encode_anyhow(message[binary:].decode(), encoding)
-    length = binary - 1 + len(text)
-    return message[:1] + length.to_bytes(4, "big") + message[_HEAD:binary] + text
+    text_start = _HEAD + 4 if message[:1] == b"A" else _HEAD  # a notification starts with a 4-byte process id
+    text = encode_lossy(message[text_start:].decode(), encoding)
+    length = text_start - 1 + len(text)
+    return message[:1] + length.to_bytes(4, "big") + message[_HEAD:text_start] + text

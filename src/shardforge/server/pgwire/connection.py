@@ -108,8 +108,8 @@ class Connection(asyncio.Protocol):
         """Whether the client has disconnected."""
         self._malformed: NetworkError | None = None
         self._flow = Flow(self._serve(), self.loop, self._flow_ended, self._flow_waits)
-        self._waiter = self._woken
-        self._due: asyncio.Handle | None = None
+        self._waiter = self._on_call_done
+        self._continuation: asyncio.Handle | None = None
         """The scheduled callback that continues with a parked statement, or with the queue behind it."""
         self._deadline: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[None] = self.loop.create_future()
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
 
     def _take(self, messages: list[frontend.Message]) -> None:
         """Answer messages immediately, or queue them for the flow."""
-        if self._flow.parked and not self._messages and self._due is None:
+        if self._flow.parked and not self._messages and self._continuation is None:
             self._answer(messages)
         else:
             self._queue(messages)
@@ -237,7 +237,7 @@ class Connection(asyncio.Protocol):
         else:
             self._flow.resume()
 
-    def _woken(self) -> None:
+    def _on_call_done(self) -> None:
         """Continue the parked statement, whose shard call has completed.
 
         This callback runs in the middle of processing another node's message or a Raft log entry. So it finishes only
@@ -245,7 +245,7 @@ class Connection(asyncio.Protocol):
         """
         conversation = self.conversation
         assert conversation is not None, "it has parked the statement"
-        if self._due is not None:
+        if self._continuation is not None:
             return
         for _ in range(conversation.resume(self._messages)):
             self._queued_bytes -= len(self._messages.popleft()[1]) + OBJECT_BYTES
@@ -253,12 +253,12 @@ class Connection(asyncio.Protocol):
         if parked is not None and not parked.is_sent:
             conversation.park(parked, self._waiter)
         elif self._messages or self._malformed is not None:
-            self._due = self.loop.call_soon(self._go_on)
+            self._continuation = self.loop.call_soon(self._go_on)
         else:
             self._idle(conversation)
 
     def _go_on(self) -> None:
-        self._due = None
+        self._continuation = None
         assert self.conversation is not None, "it has parked a statement"
         if self.conversation.is_half_done():
             self._flow.resume(cancelled=self.cancelled)
@@ -272,7 +272,7 @@ class Connection(asyncio.Protocol):
             return
         messages, self._queued_bytes = list(self._messages), 0
         self._messages.clear()
-        self._read_again()
+        self._recharge()
         self._answer(messages)
 
     def _idle(self, conversation: Conversation) -> None:
@@ -299,7 +299,7 @@ class Connection(asyncio.Protocol):
     def _may_read(self) -> bool:
         return self._reading and self._stall is None and not self.lost
 
-    def _read_again(self) -> None:
+    def _recharge(self) -> None:
         if self._is_charged:
             self._charge()
 
@@ -362,7 +362,7 @@ class Connection(asyncio.Protocol):
             await PARK
         message = self._messages.popleft()
         self._queued_bytes -= len(message[1]) + OBJECT_BYTES
-        self._read_again()
+        self._recharge()
         return message
 
     @property
@@ -377,7 +377,7 @@ class Connection(asyncio.Protocol):
             body = messages.popleft()[1]
             self._queued_bytes -= len(body) + OBJECT_BYTES
             found.append(body)
-        self._read_again()
+        self._recharge()
         return found
 
     def start_messages(self) -> None:
@@ -441,7 +441,7 @@ class Connection(asyncio.Protocol):
             if self.lost:
                 self._count_abandoned()
                 return
-            self._write_last(self.terminated or self.cancel_reason or shutdown_error())
+            self._write_fatal(self.terminated or self.cancel_reason or shutdown_error())
         except frontend.NotPostgresError as stranger:
             log.info("closed a connection that did not start with a valid packet: %s", stranger.message)
         except DatabaseError as error:
@@ -449,7 +449,7 @@ class Connection(asyncio.Protocol):
                 self.sessions.log.error(error, self.attempt)
             elif not self.lost:  # load balancers just probe the port and disconnect
                 self.sessions.logins.refused(error, self.attempt)
-            self._write_last(error)
+            self._write_fatal(error)
 
     def _count_abandoned(self) -> None:
         """Count a disconnected client's session as abandoned, unless a Terminate is still queued."""
@@ -460,7 +460,7 @@ class Connection(asyncio.Protocol):
         if self.conversation is not None:
             await self.conversation.close()
 
-    def _write_last(self, error: DatabaseError) -> None:
+    def _write_fatal(self, error: DatabaseError) -> None:
         """Send the error that ends the connection, after all other output."""
         if self.conversation is not None:
             counts = self.conversation.session.counts
@@ -479,7 +479,7 @@ class Connection(asyncio.Protocol):
     def _flow_ended(self, error: BaseException | None) -> None:
         if error is not None and not isinstance(error, asyncio.CancelledError):
             log.error("a connection failed with an internal error", exc_info=error)
-            self._write_last(internal_error(error))
+            self._write_fatal(internal_error(error))
         if self._deadline is not None:
             self._deadline.cancel()
         if self.transport is not None:
@@ -514,7 +514,7 @@ class Connection(asyncio.Protocol):
         if self._is_amid_statement() or (conversation.running and not self._flow.parked):
             self.cancel_reason = self.terminated or reason
             self._cancel()
-        elif conversation.pauses or self._due is not None:
+        elif conversation.pauses or self._continuation is not None:
             conversation.cancelled = reason
 
     def _is_amid_statement(self) -> bool:
@@ -523,10 +523,10 @@ class Connection(asyncio.Protocol):
 
     def _cancel(self) -> None:
         """Cancel the flow. It must first take over any parked statement, so that the statement abandons its call."""
-        if self._due is not None:
+        if self._continuation is not None:
             return
         if self._is_amid_statement():
-            self._due = self.loop.call_soon(self._go_on)
+            self._continuation = self.loop.call_soon(self._go_on)
         else:
             self._flow.cancel()
 

@@ -24,7 +24,7 @@ from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.lock_wait_log import log_deadlock
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.charsets import from_client
-from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, send_copy, take_copy
+from shardforge.server.pgwire.copying import COPY_DATA, COPY_DONE, COPY_FAIL, OutOfStepError, receive_copy, send_copy
 from shardforge.server.pgwire.delivery import Delivery
 from shardforge.server.pgwire.extended import Extended, Portal
 from shardforge.server.pgwire.frontend import (
@@ -73,8 +73,8 @@ SLICE_MESSAGES: Final = 8
 """The number of messages between two checks of the clock."""
 
 
-def _is_sync(messages: Sequence[frontend.Message], place: int) -> bool:
-    return place < len(messages) and messages[place][0] == SYNC
+def _is_sync(messages: Sequence[frontend.Message], index: int) -> bool:
+    return index < len(messages) and messages[index][0] == SYNC
 
 
 class Conversation:
@@ -115,7 +115,7 @@ class Conversation:
         """The number of statements started since ReadyForQuery, plus one if that was in a transaction block."""
         self._asked = b""
         """The body of the last Query or Execute."""
-        self._answers_from = self._answers_end = 0
+        self._responses_start = self._responses_end = 0
         """The range of output positions that holds the responses to `_asked`."""
         self._series: RowLocks | None = None
         """The locks acquired in advance for a batch of executions. The flow handles all messages of that batch."""
@@ -133,8 +133,8 @@ class Conversation:
             self._listening, body = True, b""  # an idle session must not retain a long message
             kind, body = await next_message()
             self._listening = False
-            begun = self.is_half_done()  # if so, do not pause: a cancel during the pause would abandon the message
-            if not begun and (not output.writable or self._now_ns() > self._slice_ends):
+            is_started = self.is_half_done()  # if so, do not pause: a cancel during the pause would abandon the message
+            if not is_started and (not output.writable or self._now_ns() > self._slice_ends):
                 await self._pause()
             if kind == SYNC:
                 self.cancelled = None
@@ -144,7 +144,7 @@ class Conversation:
                 output.send_due()
                 return
             # A Sync after a statement that waited can usually complete immediately, unless it is already half done.
-            if begun or kind != SYNC or self._skipping or not self._try_ready():
+            if is_started or kind != SYNC or self._skipping or not self._try_ready():
                 await self._answer(kind, body)
             if self._series is not None:
                 self._series_messages -= 1
@@ -185,9 +185,9 @@ class Conversation:
 
         The next message may be `parked`. Otherwise the flow handles it, because it must wait, is slow, or has failed.
         """
-        return yielding.run_or_decline(self._answer_first, messages)
+        return yielding.run_or_decline(self._answer_leading, messages)
 
-    def _answer_first(self, messages: list[frontend.Message]) -> int:
+    def _answer_leading(self, messages: list[frontend.Message]) -> int:
         if not self._listening or self._skipping or self.ending or self.cancelled is not None:
             return 0
         settings = self.session.settings
@@ -197,7 +197,7 @@ class Conversation:
         try:
             for count, (kind, sent) in enumerate(messages):
                 body = sent if settings.client_encoding == UTF8 else from_client(kind, sent, settings.client_encoding)
-                if many and count % SLICE_MESSAGES == 0 and not self._may_go_on():
+                if many and count % SLICE_MESSAGES == 0 and not self._may_continue():
                     return count
                 if len(body) > LARGE_BYTES:
                     return count  # it is slow in any case
@@ -234,12 +234,12 @@ class Conversation:
             return False
         return True
 
-    def unless_parked(self, begun: Outcome | Parked | None) -> Outcome | None:
+    def unless_parked(self, result: Outcome | Parked | None) -> Outcome | None:
         """Return the result of `Session.try_run`. If it is a statement that must wait, set `parked` and return None."""
-        if isinstance(begun, Parked):
-            self.parked = begun
+        if isinstance(result, Parked):
+            self.parked = result
             return None
-        return begun
+        return result
 
     def park(self, parked: Parked, waiter: Callable[[], None]) -> None:
         """Start the call of the `parked` statement. `waiter` runs when the call completes, possibly immediately."""
@@ -263,7 +263,7 @@ class Conversation:
                 return 0
             self.parked = None
             self.timer.stop()
-            if kind == EXECUTE or (self._simple.try_go_on(outcome) if kind == QUERY else self._try_ready()):
+            if kind == EXECUTE or (self._simple.try_continue(outcome) if kind == QUERY else self._try_ready()):
                 count = 1
                 if _is_sync(messages, 1) and self._try_sync(b""):
                     count = 2
@@ -271,7 +271,7 @@ class Conversation:
             fast_paths.failures.note(error)  # the flow reruns the handler, preemptibly, and reports any error
         return count
 
-    def _may_go_on(self) -> bool:
+    def _may_continue(self) -> bool:
         return self.output.writable and self._now_ns() <= self._slice_ends
 
     def idle(self) -> None:
@@ -286,7 +286,7 @@ class Conversation:
             self._timeout.cancel()
             self._timeout = None
         if milliseconds:
-            self._timeout = self._connection.loop.call_later(milliseconds / 1000, self._idle_too_long)
+            self._timeout = self._connection.loop.call_later(milliseconds / 1000, self._on_idle_timeout)
 
     def waits(self) -> None:
         """Send the client the output so far and its notices, because the running statement has to wait."""
@@ -295,7 +295,7 @@ class Conversation:
         self.output.send_due()
         self._slice_ends = 0
 
-    def _idle_too_long(self) -> None:
+    def _on_idle_timeout(self) -> None:
         if self.session.in_block:
             self._connection.terminate(
                 TransactionError("terminating connection due to idle-in-transaction timeout", "25P03")
@@ -313,7 +313,7 @@ class Conversation:
         begun, self._begun = self._begun, None
         if kind == SYNC:
             self._skipping = False
-        work = begun or (self._carry_out(kind, body) if self.is_half_done() else self._answer_whole(kind, body))
+        work = begun or (self._carry_out(kind, body) if self.is_half_done() else self._answer_from_start(kind, body))
         await self._run_and_report(kind, work)
 
     async def _run_and_report(self, kind: int, work: Awaitable[None]) -> bool:
@@ -339,7 +339,7 @@ class Conversation:
             self._skipping = True
         return False
 
-    async def _answer_whole(self, kind: int, body: bytes) -> None:
+    async def _answer_from_start(self, kind: int, body: bytes) -> None:
         if self.cancelled is not None and kind in (EXECUTE, QUERY):
             reason, self.cancelled = self.cancelled, None
             raise reason
@@ -371,7 +371,7 @@ class Conversation:
             brief = self._extended.is_brief(name)
             work = self._execute(name, rows_max, outcome, waited=parked is not None)
             await (work if brief else yielding.preemptible(work))
-            self._answers_end = self.output.position()
+            self._responses_end = self.output.position()
         elif kind == QUERY:
             await self._simple.finish(body, parked)
             self.ready()
@@ -408,7 +408,7 @@ class Conversation:
             if failure is not None:
                 if kind == EXECUTE and self.output.kept is not None:
                     await yielding.preemptible(self.output.kept.check_repetition(failure))
-                await metered(repeated(self.session, failure, partial(self._take_back, kind), self._again(kind)))
+                await metered(repeated(self.session, failure, partial(self._take_back, kind), self._retry_work(kind)))
         except asyncio.CancelledError:
             if connection.terminated is not None and connection.terminated is connection.cancel_reason:
                 raise
@@ -432,24 +432,24 @@ class Conversation:
     def begin_answers(self, body: bytes, position: int) -> None:
         """Record that the responses to a Query or an Execute start at this output position."""
         self.statements += 1
-        self._asked, self._answers_from, self._answers_end = body, position, UNDER_WAY
+        self._asked, self._responses_start, self._responses_end = body, position, UNDER_WAY
 
     def _take_back(self, kind: int) -> bool:
         """Withdraw the unsent responses to a transaction's only statement, for a retry. Returns False if too late."""
         if self.statements != 1 or kind not in (QUERY, EXECUTE, SYNC) or len(self._extended.portals) > 1:
             return False
-        if self._answers_end != UNDER_WAY and (kind != SYNC or self._answers_end != self.output.position()):
+        if self._responses_end != UNDER_WAY and (kind != SYNC or self._responses_end != self.output.position()):
             return False  # another message followed it
-        return self.output.take_back_since(self._answers_from)
+        return self.output.withdraw_since(self._responses_start)
 
-    def _again(self, kind: int) -> Callable[[], Awaitable[None]]:
+    def _retry_work(self, kind: int) -> Callable[[], Awaitable[None]]:
         """Return the work that retries the last statement, and also the Sync if that is what failed."""
         body, portals = self._asked, [] if kind == QUERY else list(self._extended.portals.items())
 
         async def again() -> None:
             self.statements = 0
             for name, portal in portals:
-                await self._extended.bind_again(name, portal)
+                await self._extended.rebind(name, portal)
             await self._carry_out(QUERY if kind == QUERY else EXECUTE, body)
             if kind == SYNC:
                 await self._carry_out(SYNC, b"")
@@ -532,7 +532,7 @@ class Conversation:
         if not self._extended.try_send(portal, prepared, outcome, rows_max):
             return False
         self.begin_answers(body, position)
-        self._answers_end = self.output.position()
+        self._responses_end = self.output.position()
         self.timer.spent = 0.0
         self.log_done(prepared)
         return True
@@ -589,7 +589,7 @@ class Conversation:
     async def copy(self, outcome: Outcome) -> None:
         """Run the COPY that a statement has started."""
         if outcome.copy_in is not None:
-            await take_copy(self._connection, self.output, outcome.copy_in)
+            await receive_copy(self._connection, self.output, outcome.copy_in)
         elif outcome.copy_out is not None:
             await send_copy(self.output, outcome.copy_out)
 

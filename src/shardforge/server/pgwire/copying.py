@@ -39,12 +39,12 @@ class Messages(Protocol):
     def bodies_here(self, kind: int) -> list[bytes]: ...
 
 
-async def take_copy(messages: Messages, output: Output, copy: CopyIn) -> None:
+async def receive_copy(messages: Messages, output: Output, copy: CopyIn) -> None:
     """Run COPY FROM STDIN. Raises OutOfStepError, or the error of the COPY."""
-    await followed_by(_take_rows(messages, output, copy), copy.close)
+    await followed_by(_receive_rows(messages, output, copy), copy.close)
 
 
-async def _take_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
+async def _receive_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
     output.add(backend.copy_response(b"G", copy.columns, binary=copy.binary))
     output.flush()
     while True:
@@ -87,10 +87,10 @@ async def _send_tuples(output: Output, copy: BinaryOut) -> None:
             pieces: list[bytes] = []
             size = shape.write(rows[:1], pieces, b"d")
             output.add(backend.header(b"d", len(header) + size - _FRAME_BYTES) + header)
-            skipped = _FRAME_BYTES
+            skip_bytes = _FRAME_BYTES
             for piece in pieces:
-                output.add(piece[skipped:])
-                skipped = max(skipped - len(piece), 0)
+                output.add(piece[skip_bytes:])
+                skip_bytes = max(skip_bytes - len(piece), 0)
             rows, header = rows[1:], b""
         await output.rows(rows, columns, _BINARY, b"d")
     output.add(backend.copy_data(header + TRAILER))

@@ -16,7 +16,7 @@ from shardforge.server.pgwire.output import WRITE_BYTES, Output
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.session.state import SessionState
 
-WRITES_AT_ONCE: Final = 8
+WRITES_MAX: Final = 8
 """The maximum number of notification writes before a ReadyForQuery: a few thousand notifications, or ten
 milliseconds.
 """
@@ -31,27 +31,27 @@ class Delivery:
         """`hang_up` closes the connection with an error."""
         self._loop = asyncio.get_running_loop()
         self._log = log
-        self._hang_up = hang_up
+        self._disconnect = hang_up
         self._session = session
         self._output = output
-        self._due = False
+        self._is_scheduled = False
         session.channels.receiver = self
 
     def wake(self) -> None:
         """Schedule a delivery for the next event loop iteration, which includes everything that arrives until then."""
-        if not self._due:
-            self._due = True
+        if not self._is_scheduled:
+            self._is_scheduled = True
             self._loop.call_soon(self.deliver)
 
     def deliver(self) -> None:
         """Send notifications to an idle client, or notices to a busy one, which gets notifications at ReadyForQuery."""
-        self._due = False
+        self._is_scheduled = False
         if self._session.state == "idle":
             self.send(1)
         elif self._session.notices:
             self._output.speak()
 
-    def send(self, writes: int = WRITES_AT_ONCE) -> None:
+    def send(self, writes: int = WRITES_MAX) -> None:
         """Send notifications until the client applies backpressure or `writes` is used up. The rest stay queued."""
         output, channels = self._output, self._session.channels
         while channels.inbox and output.writable:
@@ -69,4 +69,4 @@ class Delivery:
         The close is deferred, because the caller may be inside the commit that filled the inbox.
         """
         self._log.error(error, self._session)
-        self._hang_up(error)
+        self._disconnect(error)

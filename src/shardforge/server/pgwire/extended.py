@@ -29,7 +29,7 @@ from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.execute.spilling.held_rows import batches_of
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.session.commands.dispatch import result_columns, returns_others
+from shardforge.sql.session.commands.dispatch import has_indirect_columns, result_columns
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.results.cursors import Cursor, RowSource, later
@@ -150,9 +150,9 @@ class Extended:
 
     def parse(self, message: frontend.Parse) -> None:
         """Prepare a statement."""
-        session, name, kept = self.session, message.name, self.output.kept
-        if kept is not None:
-            kept.begin()
+        session, name, pooled_calls = self.session, message.name, self.output.kept
+        if pooled_calls is not None:
+            pooled_calls.begin()
         if session.settings.backslashes_escape:
             message = message._replace(query=with_escapes(message.query))
         if name and (name in session.prepared or name in self.empty):
@@ -171,8 +171,8 @@ class Extended:
         if prepared is None:
             self.empty.add(name)
         else:
-            if kept is not None:
-                kept.check(message.query, prepared)
+            if pooled_calls is not None:
+                pooled_calls.check(message.query, prepared)
             session.prepared[name] = prepared
         self.output.add(backend.PARSE_COMPLETE)
 
@@ -208,8 +208,8 @@ class Extended:
         if prepared is not None and session.status == "E":
             check_failed_block(session, prepared.node)
         if not name:
-            older = self.portals.get("")
-            if older is not None and older.cursor is not None:
+            previous = self.portals.get("")
+            if previous is not None and previous.cursor is not None:
                 return False
         elif name in session.cursors:
             raise QueryError(f'cursor "{name}" already exists', "42P03")
@@ -229,26 +229,26 @@ class Extended:
         self.output.add(backend.BIND_COMPLETE)
         return True
 
-    def _template(self, frame: bytes, given: int) -> Template:
-        """Build the template for Binds of this form. `given` is the number of parameters in this Bind."""
+    def _template(self, frame: bytes, parameter_count: int) -> Template:
+        """Build the template for Binds of this form. `parameter_count` is the number of parameters in this Bind."""
         session, form = self.session, frontend.read_bind_form(frame)
         named = prepared = self._statement(form.statement)
         decoders: list[Decoder] = []
         shape: Shape | None = None
-        lasts = len(frame) <= frontend.FRAME_BYTES_KEPT
+        is_cacheable = len(frame) <= frontend.CACHED_FRAME_BYTES_MAX
         if named is not None:
             if session.status == "E":
                 check_failed_block(session, named.node)
             prepared = session.refreshed(named)
-            if returns_others(prepared):
+            if has_indirect_columns(prepared):
                 prepared = replace(prepared, columns=result_columns(prepared.node, session))
-                lasts = False
-            check_parameter_count(prepared, given)
+                is_cacheable = False
+            check_parameter_count(prepared, parameter_count)
             decoders = self.parameters.decoders(prepared.parameter_types, form.formats)
             if prepared.columns is not None:
                 shape = self.output.shape(prepared.columns, form.result_formats)
         template = Template(session, form, named, prepared, decoders, shape)
-        if lasts:
+        if is_cacheable:
             if len(self.templates) >= REMEMBERED_MAX:
                 self.templates.clear()
             self.templates[frame] = template
@@ -340,7 +340,7 @@ class Extended:
             check_failed_block(self.session, None if prepared is None else prepared.node)
         self.output.add(self._shape(portal, columns).description)
 
-    def take_back_description(self, portal: Portal) -> bool:
+    def withdraw_description(self, portal: Portal) -> bool:
         """Withdraw the portal's RowDescription if it is the last message queued. Returns whether it was withdrawn.
 
         This is needed when DDL changes the result's columns between Describe and Execute. That cannot happen in
@@ -427,7 +427,7 @@ class Extended:
                 try:
                     outcome = await session.run(prepared, portal.params, declined=portal.cursor is None)
                 except ReshapedError as error:
-                    if error.before is not prepared or not self.take_back_description(portal):
+                    if error.before is not prepared or not self.withdraw_description(portal):
                         raise
                     prepared = portal.prepared = error.now
                     self.describe_portal(name)
@@ -441,13 +441,13 @@ class Extended:
             outcome = outcome or await session.run(prepared, portal.params, AS_FETCHED, declined=True)
             if outcome.packed_rows is not None and len(outcome.packed_rows) <= rows_max:
                 portal.ran, portal.tag = True, outcome.tag
-                await self._send_portion(portal, outcome.packed_rows, prepared.columns or (), rows_max)
+                await self._send_last_rows(portal, outcome.packed_rows, prepared.columns or (), rows_max)
                 return None
             portal.cursor = self._cursor(name, portal, outcome)
-        await self._portion(name, portal, rows_max)
+        await self._send_next_rows(name, portal, rows_max)
         return None
 
-    async def _send_portion(
+    async def _send_last_rows(
         self, portal: Portal, rows: Sequence[Row], columns: Sequence[OutputColumn], rows_max: int
     ) -> None:
         """Send a portal's last rows. If they exactly reach the row limit, the portal is reported as suspended."""
@@ -465,33 +465,33 @@ class Extended:
             return f"SELECT {count}"
         return f"{prepared.tag} {count}" if prepared.kind in _COUNTED else portal.tag
 
-    async def _portion(self, name: str, portal: Portal, rows_max: int) -> None:
+    async def _send_next_rows(self, name: str, portal: Portal, rows_max: int) -> None:
         """Send the next `rows_max` rows of a portal, or all of them for 0."""
         if portal.cursor is None:
             portal.cursor = self._cursor(name, portal)
             if portal.ran:
                 await portal.cursor.close()
-        cursor, sent, wanted = portal.cursor, 0, PORTION_ROWS
+        cursor, sent, fetch_count = portal.cursor, 0, PORTION_ROWS
         while True:
             if rows_max:
-                wanted = min(PORTION_ROWS, rows_max - sent)
-            rows = await cursor.forward(wanted)
+                fetch_count = min(PORTION_ROWS, rows_max - sent)
+            rows = await cursor.forward(fetch_count)
             sent += len(rows)
             for batch in batches_of(rows):
                 await self.output.rows(batch, cursor.columns, portal.formats)
-            if len(rows) < wanted:
+            if len(rows) < fetch_count:
                 self.output.complete(self._tag(portal, sent))
                 return
             if sent == rows_max:
                 self.output.suspend(rows_max)
                 return
 
-    async def bind_again(self, name: str, portal: Portal) -> None:
+    async def rebind(self, name: str, portal: Portal) -> None:
         """Replace a portal whose transaction was rolled back with a fresh copy that has not run."""
         await self.end_transaction()
-        again = self.portals[name] = Portal(portal.prepared, portal.params, portal.formats, portal.shape)
+        rebound = self.portals[name] = Portal(portal.prepared, portal.params, portal.formats, portal.shape)
         if name:
-            again.cursor = self.session.cursors[name] = self._cursor(name, again)
+            rebound.cursor = self.session.cursors[name] = self._cursor(name, rebound)
 
     async def close(self, kind: str, name: str) -> None:
         """Close a statement or a portal. It is not an error if it does not exist."""

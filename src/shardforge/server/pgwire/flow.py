@@ -30,11 +30,11 @@ class Flow:
     ) -> None:
         """`waits` is called whenever the flow waits for something other than `resume`."""
         self._coroutine = coroutine
-        self._waits = waits
+        self._on_wait = waits
         self._loop = loop
         self._done = done
         self._waiting: asyncio.Future[Any] | None = None
-        self._due: asyncio.Handle | None = None
+        self._scheduled: asyncio.Handle | None = None
         """The next step, if it is scheduled for the next event loop iteration."""
         self._parked = False
         self._running = False
@@ -68,9 +68,9 @@ class Flow:
         if self._waiting is not None:
             if not (self._waiting.cancel() or self._waiting.cancelled()):
                 self._cancel_requested = True  # the future has just completed, so cancel the next wait
-        elif self._due is not None:
-            self._due.cancel()
-            self._due = self._loop.call_soon(self._go_on, asyncio.CancelledError())
+        elif self._scheduled is not None:
+            self._scheduled.cancel()
+            self._scheduled = self._loop.call_soon(self._go_on, asyncio.CancelledError())
         elif self._parked:
             self._parked = False
             self._step(asyncio.CancelledError())
@@ -82,10 +82,10 @@ class Flow:
         self._cancel_requested = False
 
     def _go_on(self, exception: BaseException | None) -> None:
-        self._due = None
+        self._scheduled = None
         self._step(exception)
 
-    def _woken(self, future: asyncio.Future[Any]) -> None:
+    def _on_future_done(self, future: asyncio.Future[Any]) -> None:
         self._waiting = None
         self._step(None)
 
@@ -105,13 +105,13 @@ class Flow:
         if yielded is PARK:
             self._parked = True
         elif yielded is None:
-            self._due = self._loop.call_soon(self._go_on, None)
-            self._waits()
+            self._scheduled = self._loop.call_soon(self._go_on, None)
+            self._on_wait()
         else:
             yielded._asyncio_future_blocking = False
             self._waiting = yielded
-            yielded.add_done_callback(self._woken)
-            self._waits()
+            yielded.add_done_callback(self._on_future_done)
+            self._on_wait()
         if self._cancel_requested:
             self._cancel_requested = False
             self.cancel()

@@ -30,10 +30,10 @@ MESSAGE_BYTES_MAX = 1 << 30
 STARTUP_BYTES_MAX = 10_000
 LONG_BYTES: Final = 64 << 10
 """The reader stops at the header of a longer message, until the caller has reserved memory for it or refused it."""
-CUT_MAX: Final = 2048
+SPLIT_MESSAGES_MAX: Final = 2048
 """The maximum number of messages split off at a time. As objects, tiny messages take many times their wire size."""
 
-FRAME_BYTES_KEPT = 256
+CACHED_FRAME_BYTES_MAX = 256
 """A Bind is cached only if its names and formats take at most this many bytes."""
 _NULL: Final = 0xFFFF_FFFF
 """The length field of a NULL parameter."""
@@ -83,8 +83,8 @@ type Message = tuple[int, bytes]
 
 def _endings() -> dict[bytes, list[Message]]:
     found: dict[bytes, list[Message]] = {}
-    for wanted in (WHOLE_PORTAL, _FIRST_ROW):
-        described: list[Message] = [(DESCRIBE, UNNAMED_PORTAL), (EXECUTE, wanted), (SYNC, b"")]
+    for execute_body in (WHOLE_PORTAL, _FIRST_ROW):
+        described: list[Message] = [(DESCRIBE, UNNAMED_PORTAL), (EXECUTE, execute_body), (SYNC, b"")]
         for ending in (described, described[1:]):
             found[b"".join([struct.pack("!BI", kind, len(body) + 4) + body for kind, body in ending])] = ending
     return found
@@ -112,7 +112,7 @@ class MessageReader:
         self.long_kind = 0
         self.long_bytes = 0
         """The body length of the long message at the start of the pieces, or 0 if there is none."""
-        self._passing = 0
+        self._unbuffered_remaining = 0
         """The remaining bytes of a message that is not buffered, because it is streamed COPY data or is discarded."""
         self._discards = False
         self.has_more = False
@@ -134,10 +134,10 @@ class MessageReader:
             self._held += len(data)
             if self._held < self._needed or self.long_bytes:
                 return []
-            data = self._take_rest()
+            data = self._take_buffered()
         if self.starting:
             return self._first(data)
-        return self._pass(data) if self._passing else self._cut(data, [])
+        return self._feed_unbuffered(data) if self._unbuffered_remaining else self._cut(data, [])
 
     def resume(self) -> list[Message]:
         """Switch to typed messages, and parse the bytes that were buffered after the start-up packet."""
@@ -153,7 +153,7 @@ class MessageReader:
     @property
     def is_discarding(self) -> bool:
         """Whether the next bytes belong to a message that was refused."""
-        return self._discards and self._passing > 0
+        return self._discards and self._unbuffered_remaining > 0
 
     def long_body(self) -> list[bytes]:
         """Return the body of the long message, in pieces."""
@@ -162,38 +162,38 @@ class MessageReader:
     def end_long(self) -> None:
         """Skip past the long message. Any part of it that has not arrived yet is discarded on arrival."""
         self._pieces = sliced.divided(self._pieces, self.long_bytes)[1]
-        self._passing, self._discards = max(self.long_bytes - self._held, 0), True
+        self._unbuffered_remaining, self._discards = max(self.long_bytes - self._held, 0), True
         self._held = max(self._held - self.long_bytes, 0)
         self.long_bytes, self._needed, self.has_more = 0, 0, self._held > 0
 
-    def _pass(self, data: bytes) -> list[Message]:
-        count = min(self._passing, len(data))
-        self._passing -= count
+    def _feed_unbuffered(self, data: bytes) -> list[Message]:
+        count = min(self._unbuffered_remaining, len(data))
+        self._unbuffered_remaining -= count
         return self._cut(data[count:], [] if self._discards or not count else [data[:count]])
 
     def _first(self, data: bytes) -> list[Message]:
         end = 4
         if len(data) >= 4:
             try:
-                end = self._end(data, 0)
+                end = self._packet_end(data, 0)
             except NetworkError as error:
                 raise NotPostgresError(error.message) from None
         if len(data) < end:
-            self._keep(data, end)
+            self._buffer(data, end)
             return []
-        self._keep(data[end:], 4)
+        self._buffer(data[end:], 4)
         return [(0, data[4:end])]
 
-    def _end(self, data: bytes, start: int) -> int:
+    def _packet_end(self, data: bytes, start: int) -> int:
         (length,) = _LENGTH.unpack_from(data, start)
         if length < 4 or length > self.body_bytes_max:
             raise NetworkError(f"invalid message length {length}", "08P01")
         return start + int(length)
 
-    def _keep(self, data: bytes, needed: int) -> None:
+    def _buffer(self, data: bytes, needed: int) -> None:
         self._pieces, self._held, self._needed = [data], len(data), needed
 
-    def _cut(self, data: bytes, copied: list[bytes]) -> list[Message]:
+    def _cut(self, data: bytes, copy_data: list[bytes]) -> list[Message]:
         messages: list[Message] = []
         limit, total, start = self.body_bytes_max, len(data), 0
         while total - start >= 5:
@@ -203,39 +203,39 @@ class MessageReader:
             end = start + 1 + length
             if end > total:
                 if length <= LONG_BYTES:
-                    self._keep(data[start:], end - start)
+                    self._buffer(data[start:], end - start)
                 elif kind == COPY_DATA and self.joins_copy_data:
-                    copied.append(data[start + 5 :])
-                    self._passing, self._discards = end - total, False
+                    copy_data.append(data[start + 5 :])
+                    self._unbuffered_remaining, self._discards = end - total, False
                 else:
                     self.long_kind, self.long_bytes = kind, length - 4
-                    self._keep(data[start + 5 :], 0)
+                    self._buffer(data[start + 5 :], 0)
                 start = total
                 break
-            if len(messages) >= CUT_MAX:
+            if len(messages) >= SPLIT_MESSAGES_MAX:
                 self.has_more = True
                 break
             if kind == COPY_DATA and self.joins_copy_data:
-                copied.append(data[start + 5 : end])
+                copy_data.append(data[start + 5 : end])
             else:
-                if copied:
-                    messages.append((COPY_DATA, b"".join(copied)))
-                    copied = []
+                if copy_data:
+                    messages.append((COPY_DATA, b"".join(copy_data)))
+                    copy_data = []
                 messages.append((kind, data[start + 5 : end]))
             start = end
             ending = _ENDINGS.get(data[end:]) if kind == BIND and total - end <= _ENDING_BYTES_MAX else None
             if ending is not None:
                 return messages + ending
-        if copied:
-            messages.append((COPY_DATA, b"".join(copied)))
+        if copy_data:
+            messages.append((COPY_DATA, b"".join(copy_data)))
         if start < total:
-            self._keep(data[start:], 5)
+            self._buffer(data[start:], 5)
         return messages
 
     def _may_discard(self, kind: int, length: int) -> bool:
         return self.body_bytes_max == MESSAGE_BYTES_MAX and kind in _DISCARDABLE and length < 1 << 31
 
-    def _take_rest(self) -> bytes:
+    def _take_buffered(self) -> bytes:
         rest = b"".join(self._pieces)
         self._pieces, self._held, self.has_more = [], 0, False
         return rest
@@ -349,7 +349,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
         while body[at]:  # names are short, and a call of `find` costs as much as hundreds of compiled steps
             at += 1
         at += 3 + 2 * (body[at + 1] << 8 | body[at + 2])
-        before, count = at, body[at] << 8 | body[at + 1]
+        values_start, count = at, body[at] << 8 | body[at + 1]
         at += 2
         for _ in range(count):
             length = _uint32(body, at)
@@ -364,7 +364,7 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
             at = end
     except IndexError:
         raise malformed("a Bind message that ends early") from None
-    return body[:before] + body[at:], values
+    return body[:values_start] + body[at:], values
 
 
 def read_bind_form(frame: bytes) -> BindForm:

@@ -18,12 +18,12 @@ from shardforge.sql.session.transaction.control import check_failed_block
 
 def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:
     """Return the SELECT that calls a function, and the function's argument types. Raises 42883 or 0A000."""
-    row, known = pgdata.proc_by_oid(oid), session.catalog.routines.get(oid)
+    row, user_defined = pgdata.proc_by_oid(oid), session.catalog.routines.get(oid)
     if row is not None:
         schema, name, types = "pg_catalog", row.proname, tuple(row.proargtypes)
         plain = row.prokind == "f" and not row.proretset
-    elif known is not None:
-        routine = known.routine
+    elif user_defined is not None:
+        routine = user_defined.routine
         found = session.catalog.schema_by_id(routine.schema_id)
         assert found is not None, "a function's schema exists while the function does"
         schema, name = found.name, routine.name
@@ -33,8 +33,8 @@ def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:
         raise QueryError(f"function with OID {oid} does not exist", "42883")
     if not plain:
         raise unsupported(f'calling function "{name}" via fastpath interface')
-    places = ", ".join(f"${number}" for number in range(1, len(types) + 1))
-    return f"SELECT {quote_qualified(schema, name)}({places})", types
+    placeholders = ", ".join(f"${number}" for number in range(1, len(types) + 1))
+    return f"SELECT {quote_qualified(schema, name)}({placeholders})", types
 
 
 async def answer_call(session: Session, parameters: ParameterDecoder, body: bytes) -> list[bytes]:

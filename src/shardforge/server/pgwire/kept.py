@@ -24,7 +24,7 @@ from shardforge.server.pgwire import backend
 from shardforge.sql.catalog.passwords import usable_verifier
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.transaction.commit_key import is_failed_repetition
+from shardforge.sql.session.transaction.commit_key import is_failed_duplicate
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
@@ -39,11 +39,11 @@ class PooledCalls:
     def __init__(self, sessions: Sessions, session: Session) -> None:
         self._sessions = sessions
         self._session = session
-        self._login = self._basis_of_login()
-        self._basis_version = self._version()
+        self._login = self._login_state()
+        self._login_state_version = self._version()
         self._overrides = session.settings.overrides()
         self._settings_version = -1
-        self._has_own_settings = False
+        self._has_changed_settings = False
         """Whether the session has changed its settings, as of `_settings_version`."""
         self._is_retired = False
         self._is_reported_reusable: bool | None = None
@@ -55,11 +55,11 @@ class PooledCalls:
         self._is_in_call = False
 
     def _version(self) -> tuple[object, ...]:
-        """Return a value that changes whenever `_basis_of_login` may change, except through the passage of time."""
+        """Return a value that changes whenever `_login_state` may change, except through the passage of time."""
         sessions, own = self._sessions, self._session.instance
         return own.catalog.changed, (sessions.instance or own).catalog.changed, sessions.live.changes
 
-    def _basis_of_login(self) -> tuple[object, ...]:
+    def _login_state(self) -> tuple[object, ...]:
         """Return everything that determines whether the client may log in, and with which settings."""
         session, live = self._session, self._sessions.live
         catalog = (self._sessions.instance or session.instance).catalog
@@ -77,9 +77,9 @@ class PooledCalls:
         if not instance.is_stale and instance.catalog.has_pending_ddl():
             takes_long()
             wait_here(instance.catalog.catch_up())
-        if self._expires or self._basis_version != self._version():
-            self._is_retired |= self._basis_of_login() != self._login
-            self._basis_version = self._version()
+        if self._expires or self._login_state_version != self._version():
+            self._is_retired |= self._login_state() != self._login
+            self._login_state_version = self._version()
         if self._is_retired or not (instance.is_stale or sessions.serves):
             self._is_retired = True
             raise TransactionError("the kept connection needs a new login", "57P01")
@@ -119,7 +119,7 @@ class PooledCalls:
 
         If so, raises 01S00 for a retry of that transaction, and 22023 if the key belongs to a different one.
         """
-        if await is_failed_repetition(self._session, error):
+        if await is_failed_duplicate(self._session, error):
             raise QueryError("the transaction was committed before", COMMITTED_BEFORE) from error
 
     def error_response(self, error: DatabaseError, severity: str) -> bytes:
@@ -140,7 +140,7 @@ class PooledCalls:
         session = self._session
         session.is_spare |= self._is_in_call  # only now may it be evicted: a new one awaits its first call
         self._is_in_call = False
-        session.forget_call()
+        session.clear_for_reuse()
         is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())
         if is_reusable == self._is_reported_reusable:
             return b""
@@ -156,9 +156,9 @@ class PooledCalls:
         """Whether this call has left any session state that a later call could observe."""
         session, settings = self._session, self._session.settings
         if settings.version != self._settings_version:
-            self._has_own_settings = settings.overrides() != self._overrides
+            self._has_changed_settings = settings.overrides() != self._overrides
             self._settings_version = settings.version
-        return self._has_own_settings or len(session.prepared) > ("" in session.prepared) or session.holds_resources
+        return self._has_changed_settings or len(session.prepared) > ("" in session.prepared) or session.holds_resources
 
 
 def refused_login(error: DatabaseError) -> DatabaseError:

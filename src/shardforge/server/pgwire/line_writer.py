@@ -41,7 +41,7 @@ class LineWriter:
         self._quote = u8(ord(form.quote))
         self._escape = u8(ord(form.escape))
         self._null_text = form.null.encode()
-        self._is_alone = width == 1
+        self._is_single_column = width == 1
         forced = form.force_quote
         self._forced = bytes([form.csv and (forced is None or number in forced) for number in range(width)])
         special = (
@@ -99,7 +99,7 @@ class LineWriter:
     def _is_ambiguous(self, out: BytesWriter, at: i64) -> bool:
         """Whether a CSV field would be read as NULL, or as the end-of-data marker."""
         return self._csv and (
-            _rest_equals(out, at, self._null_text) or (self._is_alone and _rest_equals(out, at, b"\\."))
+            _rest_equals(out, at, self._null_text) or (self._is_single_column and _rest_equals(out, at, b"\\."))
         )
 
     def _rewrite(self, out: BytesWriter, at: i64) -> None:

@@ -57,10 +57,10 @@ class Output:
         self._size = 0
         self._due = 0
         """The number of pieces that are due."""
-        self._gone = 0
+        self._flushed_pieces = 0
         """The number of pieces that have left the queue."""
         self._ended = False
-        self._amid = False
+        self._is_mid_message = False
         """Whether a message has been only partly written."""
         self._transport: asyncio.WriteTransport | None = None
         self._writable: asyncio.Future[None] | None = None
@@ -105,15 +105,15 @@ class Output:
 
     def position(self) -> int:
         """Return the total number of pieces queued so far."""
-        return self._gone + len(self._pieces)
+        return self._flushed_pieces + len(self._pieces)
 
-    def take_back_since(self, position: int) -> bool:
+    def withdraw_since(self, position: int) -> bool:
         """Withdraw everything after a position, unless any of it is due or written. Returns whether it did."""
-        kept = position - self._gone
-        if kept < self._due:
+        index = position - self._flushed_pieces
+        if index < self._due:
             return False
-        self._size -= sum(map(len, self._pieces[kept:]))
-        del self._pieces[kept:]
+        self._size -= sum(map(len, self._pieces[index:]))
+        del self._pieces[index:]
         return True
 
     def mark_due(self) -> None:
@@ -134,13 +134,13 @@ class Output:
         pieces, due = self._pieces, self._due
         if not due and self._size <= WRITE_BYTES:
             return
-        rest: list[bytes] = []
+        not_due: list[bytes] = []
         if due != len(pieces) and self._size <= WRITE_BYTES:
-            rest = pieces[due:]
+            not_due = pieces[due:]
             del pieces[due:]
-        self._gone += len(pieces)
-        size, self._pieces = self._size, rest
-        self._size = sum(map(len, rest)) if rest else 0
+        self._flushed_pieces += len(pieces)
+        size, self._pieces = self._size, not_due
+        self._size = sum(map(len, not_due)) if not_due else 0
         self._due = 0
         if size <= WRITE_BYTES:
             self._write(b"".join(pieces))
@@ -188,17 +188,17 @@ class Output:
     async def drained(self) -> None:
         """Write the queued output, and wait until the client has read enough of it."""
         if self._size > LARGE_BYTES:
-            await self._send_slowly()
+            await self._send_paced()
         self.flush()
         if self._writable is not None:
             await shielded(self._writable)
 
-    async def _send_slowly(self) -> None:
+    async def _send_paced(self) -> None:
         """Write the queued output part by part at the client's pace, because TLS encrypts each write in one step."""
-        self._gone += len(self._pieces)
+        self._flushed_pieces += len(self._pieces)
         pieces = sliced.gathered(self._pieces, self._size)
         self._pieces, self._size, self._due = [], 0, 0
-        self._amid = True
+        self._is_mid_message = True
         parts = iter(
             [memoryview(piece)[at : at + LARGE_BYTES] for piece in pieces for at in range(0, len(piece), LARGE_BYTES)]
         )
@@ -209,24 +209,24 @@ class Output:
         finally:  # never leave a message half written
             for part in parts:
                 self._write(part)
-            self._amid = False
+            self._is_mid_message = False
 
     # ------------------------------------------------------------ results
 
     def send_notices(self) -> None:
         """Queue a NoticeResponse for each of the session's notices."""
         if self.notices:
-            least = _SEVERITIES.get(self._shapes.settings.show("client_min_messages").upper(), 0)
+            min_rank = _SEVERITIES.get(self._shapes.settings.show("client_min_messages").upper(), 0)
             for severity, notice in self.notices:
                 is_needed = self.kept is not None and notice.sqlstate == COMMITTED_BEFORE
-                if is_needed or _SEVERITIES.get(severity, least) >= least:
+                if is_needed or _SEVERITIES.get(severity, min_rank) >= min_rank:
                     self.add_text(backend.notice_response(notice, severity=severity))
             self.notices.clear()
             self.mark_due()
 
     def speak(self) -> None:
         """Write the session's notices while its statement runs, unless the client is reading slowly."""
-        if self._writable is None and not self._amid:
+        if self._writable is None and not self._is_mid_message:
             self.send_notices()
             self.flush()
 
@@ -265,12 +265,12 @@ class Output:
         if not rows:
             return
         shape = self._shapes.of(columns, formats)
-        at_once = max(1, backend.CELLS_AT_ONCE // max(1, len(columns)))
-        for start in range(0, len(rows), at_once):
+        batch_rows = max(1, backend.CELLS_PER_YIELD // max(1, len(columns)))
+        for start in range(0, len(rows), batch_rows):
             if start:
                 yield_point()  # with a fast client, this loop would otherwise never yield
             before = self._size
-            self.add_rows(rows[start : start + at_once], shape, kind=kind)
+            self.add_rows(rows[start : start + batch_rows], shape, kind=kind)
             if self.kept is not None and kind == b"D":
                 self.kept.count(self._size - before)
             if self._size > WRITE_BYTES:

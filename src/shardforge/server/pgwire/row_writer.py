@@ -37,12 +37,12 @@ class RowWriter:
         """Add a message of this kind for each row to `pieces`, and return their size."""
         packing = packing_of(rows)
         columns = self._columns.of(packing)
-        letter = u8(kind[0])
+        type_byte = u8(kind[0])
         total = 0
         out = BytesWriter()
         for row in rows:
             head: i64 = len(out)
-            large = _write_row(out, letter, row, columns)
+            large = _write_row(out, type_byte, row, columns)
             if large is not None:
                 out.truncate(head)
             if large is not None or len(out) > _PIECE_BYTES:
@@ -63,9 +63,9 @@ class RowWriter:
         return backend.data_rows([values], encoders, pieces, kind)
 
 
-def _write_row(out: BytesWriter, letter: u8, row: Row, columns: list[Column]) -> dict[int, bytes] | None:
+def _write_row(out: BytesWriter, type_byte: u8, row: Row, columns: list[Column]) -> dict[int, bytes] | None:
     """Write one message and return None. For a large row, stop early and return any large value already encoded."""
-    out.append(letter)
+    out.append(type_byte)
     head: i64 = len(out)
     write_i32_be(out, 0)
     write_i16_be(out, i16(len(columns)))

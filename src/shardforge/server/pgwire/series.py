@@ -23,20 +23,20 @@ class Series:
     """The executions of a statement that directly follow the running one, with no other message in between."""
 
     def __init__(
-        self, prepared: Prepared, templates: Mapping[bytes, Template], coming: Sequence[frontend.Message]
+        self, prepared: Prepared, templates: Mapping[bytes, Template], queued: Sequence[frontend.Message]
     ) -> None:
         self._prepared = prepared
         self._templates = templates
-        self._coming = coming
+        self._queued = queued
         self.messages = 0
         """The number of queued messages that belong to the executions that `parameters` has yielded."""
 
     def parameters(self) -> Iterator[Sequence[Any]]:
         """Yield the parameters of each execution. Raises the error that its Bind would raise."""
         bound: Sequence[Any] | None = None
-        for count, (kind, body) in enumerate(list(islice(self._coming, MESSAGES_MAX)), 1):
+        for count, (kind, body) in enumerate(list(islice(self._queued, MESSAGES_MAX)), 1):
             if bound is None:
-                bound = self._bound(body) if kind == frontend.BIND and len(body) <= LARGE_BYTES else None
+                bound = self._bind_parameters(body) if kind == frontend.BIND and len(body) <= LARGE_BYTES else None
                 if bound is None:
                     return
             elif kind == frontend.EXECUTE and body.startswith(b"\0"):
@@ -46,7 +46,7 @@ class Series:
             elif kind != frontend.DESCRIBE or body != frontend.UNNAMED_PORTAL:
                 return
 
-    def _bound(self, body: bytes) -> Sequence[Any] | None:
+    def _bind_parameters(self, body: bytes) -> Sequence[Any] | None:
         """Return the parameters of a Bind, if it binds the same statement to the unnamed portal."""
         frame, values = frontend.split_bind(body)
         template = self._templates.get(frame)

@@ -1,8 +1,8 @@
 """Implements the simple query protocol: the statements of a Query message, and their implicit commit.
 
 `try_answer` is the fast path. It runs a query that is in the plan cache as far as possible without a coroutine. If the
-statement or its commit waits for a single shard call, it is *parked*, and `try_go_on` continues after the call. In all
-other cases the connection's coroutine (its *flow*) calls `finish`, which continues from the stage that was reached.
+statement or its commit waits for a single shard call, it is *parked*, and `try_continue` continues after the call. In
+all other cases the connection's coroutine (its *flow*) calls `finish`, which continues from the stage that was reached.
 
 Source: PostgreSQL 15, chapter 55.2.2.
 """
@@ -58,7 +58,7 @@ class Simple:
         self._output = extended.output
         self._replicates = replicates
         self._stage = _Stage.BEGINNING
-        self._known: Prepared | None = None
+        self._cached: Prepared | None = None
         """The query's statement, if it is in the plan cache."""
         self._unsent: Outcome | None = None
         """The statement's outcome, if its rows could not be sent at once.
@@ -95,15 +95,15 @@ class Simple:
         return text
 
     def _try_run(self, text: str) -> bool:
-        known = self._known = self._session.cached(text)
-        if known is None:
+        cached = self._cached = self._session.cached(text)
+        if cached is None:
             return is_empty(text) and self._try_answer_empty()
         conversation = self._conversation
-        conversation.kind, conversation.began = known.kind, perf_counter()
-        if known.parameter_types:
+        conversation.kind, conversation.began = cached.kind, perf_counter()
+        if cached.parameter_types:
             return False
-        outcome = conversation.unless_parked(self._session.try_run(known, (), is_last=True))
-        return outcome is not None and self.try_go_on(outcome)
+        outcome = conversation.unless_parked(self._session.try_run(cached, (), is_last=True))
+        return outcome is not None and self.try_continue(outcome)
 
     def _try_answer_empty(self) -> bool:
         """Answer an empty query. Connection pools send one as a health check on every checkout."""
@@ -111,13 +111,13 @@ class Simple:
         self._stage = _Stage.COMMIT
         return self._try_end()
 
-    def try_go_on(self, outcome: Outcome) -> bool:
+    def try_continue(self, outcome: Outcome) -> bool:
         """Continue `try_answer` once the statement or its commit has an outcome."""
-        if self._known is not None:
+        if self._cached is not None:
             self._unsent = outcome
             self._answer_with(outcome)
-            known, self._known, self._unsent, self._stage = self._known, None, None, _Stage.COMMIT
-            self._conversation.log_done(known)
+            cached, self._cached, self._unsent, self._stage = self._cached, None, None, _Stage.COMMIT
+            self._conversation.log_done(cached)
         return self._try_end()
 
     def _try_end(self) -> bool:
@@ -136,8 +136,8 @@ class Simple:
 
     async def finish(self, body: bytes, parked: Parked | None) -> None:
         """Do the part of a Query that `try_answer` has not done, which may be all of it."""
-        stage, known, outcome, text = self._stage, self._known, self._unsent, self._session.query
-        self._stage, self._known, self._unsent = _Stage.BEGINNING, None, None
+        stage, cached, outcome, text = self._stage, self._cached, self._unsent, self._session.query
+        self._stage, self._cached, self._unsent = _Stage.BEGINNING, None, None
         if stage is _Stage.BEGINNING:
             self._conversation.begin_answers(body, self._output.position())
             await self._extended.drop("")
@@ -147,15 +147,15 @@ class Simple:
         if self._replicates and replication.is_command(text):
             await self._replication_command(text)
             return
-        if known is not None and outcome is not None and self._session.has_lasting_effects:
+        if cached is not None and outcome is not None and self._session.has_lasting_effects:
             self._answer_with(outcome)  # it is committed, so it must finish without a cancellable wait
-            self._conversation.log_done(known)
-        elif known is not None and outcome is not None:
-            await yielding.preemptible(self._send(known, outcome))
-        elif known is not None:
-            await yielding.preemptible(self._statement(known, declined=parked is None))
+            self._conversation.log_done(cached)
+        elif cached is not None and outcome is not None:
+            await yielding.preemptible(self._send(cached, outcome))
+        elif cached is not None:
+            await yielding.preemptible(self._statement(cached, declined=parked is None))
         elif stage is not _Stage.COMMIT:
-            await yielding.preemptible(self._script(text))
+            await yielding.preemptible(self._run_script(text))
         if not self._session.try_finish_implicit():
             await self._session.finish_implicit()
 
@@ -167,7 +167,7 @@ class Simple:
             self._conversation.timer.stop()  # the statement timeout does not apply to a stream
             await stream(self._connection, self._output, found)
 
-    async def _script(self, text: str) -> None:
+    async def _run_script(self, text: str) -> None:
         """Run the statements of a text that `try_answer` has not found in the plan cache."""
         conversation = self._conversation
         empty = True

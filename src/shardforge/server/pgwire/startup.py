@@ -19,7 +19,7 @@ from shardforge.server.pgwire.greeting import Greeting
 from shardforge.server.pgwire.kept import PooledCalls
 from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import unknown_verifier
+from shardforge.sql.catalog.passwords import mock_verifier
 from shardforge.sql.replication.commands import physical
 
 if TYPE_CHECKING:
@@ -61,9 +61,9 @@ async def greet(connection: Connection) -> Greeting | None:
 async def _log_in(connection: Connection, code: int, parameters: dict[str, str]) -> Greeting:
     sessions = connection.sessions
     options = dict(_command_line(parameters.get("options", "")))
-    keep = options.pop(kept.OPTION, None)
-    connection.is_kept = keep is not None
-    user, in_name = split_user(parameters.get("user", ""))
+    kept_option = options.pop(kept.OPTION, None)
+    connection.is_kept = kept_option is not None
+    user, embedded_password = split_user(parameters.get("user", ""))
     database, _ = split_user(parameters.get("database") or user)  # libpq defaults the database to the unsplit user name
     attempt = connection.attempt = Attempt(connection.origin, user, database)
     check_tls(sessions.config.security, attempt.origin, "Connect with sslmode=require.")
@@ -71,23 +71,23 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     if not user:
         raise NetworkError("no PostgreSQL user name specified in startup packet", "28000")
     # libpq adds parameters from PGTZ and PGDATESTYLE, which the Python client must not follow.
-    given = options if connection.is_kept else options | _settings_in(parameters)
+    settings = options if connection.is_kept else options | _settings_in(parameters)
     with connection.ticket.delayed():
-        instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
+        instance = await follower_of(sessions, user, attempt.database, settings) or await sessions.serving()
     role = instance.catalog.role_named(user)
-    needs_password = await sessions.logins.needs_password(instance, attempt) or keep == kept.PROVE
-    if needs_password and not sessions.logins.is_secret(in_name):
+    needs_password = await sessions.logins.needs_password(instance, attempt) or kept_option == kept.PROVE
+    if needs_password and not sessions.logins.is_secret(embedded_password):
         if sessions.logins.is_private and (role is None or role.verifier is None):
             await _ask_for_secret(connection, attempt)
         else:
-            unknown = unknown_verifier(user, await sessions.login_key(instance))
+            unknown = mock_verifier(user, await sessions.login_key(instance))
             verifiers = await sessions.logins.verifiers(instance, role)
             await _authenticate(connection, attempt, ScramExchange(user, verifiers, unknown, connection.tls_binding))
-    replication = _replicates(parameters.get("replication", "off"), role)
+    replication = _is_replication(parameters.get("replication", "off"), role)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
     with connection.ticket.delayed():
-        session = await sessions.log_in(instance, role, attempt, given, secret)
+        session = await sessions.log_in(instance, role, attempt, settings, secret)
     sessions.audit.log_login(session, "replication" if replication else "postgresql")
     connection.start_queries()
     sessions.telemetry.connections_total += 1
@@ -96,11 +96,11 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     return Greeting(attempt, session, replication, PooledCalls(sessions, session) if connection.is_kept else None)
 
 
-def _replicates(wanted: str, role: Role | None) -> bool:
+def _is_replication(requested: str, role: Role | None) -> bool:
     """Whether this is a replication connection. Raises: 42501, 0A000."""
-    if wanted.lower() in ("off", "false", "no", "0"):
+    if requested.lower() in ("off", "false", "no", "0"):
         return False
-    if wanted != "database":
+    if requested != "database":
         raise physical()
     if role is not None and not (role.superuser or role.replication):
         raise NetworkError("must be superuser or replication role to start walsender", "42501")
@@ -123,8 +123,8 @@ async def _ask_for_secret(connection: Connection, attempt: Attempt) -> None:
     where SCRAM would protect nothing and would add milliseconds to each login.
     """
     connection.write(backend.authentication(CLEARTEXT_PASSWORD, b""))
-    given = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")
-    await connection.sessions.logins.check_secret(attempt, given, connection.ticket)
+    password = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")
+    await connection.sessions.logins.check_secret(attempt, password, connection.ticket)
 
 
 async def _authenticate(connection: Connection, attempt: Attempt, exchange: ScramExchange) -> None:

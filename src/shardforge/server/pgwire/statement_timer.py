@@ -18,7 +18,7 @@ class StatementTimer:
         self._loop = loop
         self._interrupt = interrupt
         self._timer: asyncio.TimerHandle | None = None
-        self._begun = 0.0
+        self._started_at = 0.0
         self.spent = 0.0
         """The seconds of the timeout that the statement has used in earlier messages."""
 
@@ -26,12 +26,12 @@ class StatementTimer:
         """Start or resume the timer for a statement. 0 means no timeout."""
         if milliseconds and self._timer is None:
             reason = QueryError("canceling statement due to statement timeout", "57014")
-            self._begun = self._loop.time() - self.spent
-            self._timer = self._loop.call_at(self._begun + milliseconds / 1000, self._interrupt, reason)
+            self._started_at = self._loop.time() - self.spent
+            self._timer = self._loop.call_at(self._started_at + milliseconds / 1000, self._interrupt, reason)
 
     def stop(self, *, goes_on: bool = False) -> None:
         """Stop the timer. With `goes_on`, the time used carries over to the statement's next message."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            self.spent = self._loop.time() - self._begun if goes_on else 0.0
+            self.spent = self._loop.time() - self._started_at if goes_on else 0.0

@@ -25,12 +25,12 @@ class Readings:
 
     def known_until(self, nodes: Iterable[NodeId]) -> int:
         """Return the last interval up to which the samples of all these nodes are cached."""
-        return min(map(self._last_moment, nodes), default=0)
+        return min(map(self._last_interval, nodes), default=0)
 
     def add(self, arrived: Mapping[NodeId, Sequence[Sample]], now: int) -> None:
         """Add new samples, and drop those that are more than an hour older than the interval `now`."""
         for node, samples in arrived.items():
-            last = self._last_moment(node)
+            last = self._last_interval(node)
             self._by_node[node] = [*self._by_node.get(node, ()), *(one for one in samples if one.moment > last)]
         recent = {
             node: [one for one in samples[-SAMPLES_MAX:] if one.moment > now - SAMPLES_MAX]
@@ -38,14 +38,14 @@ class Readings:
         }
         self._by_node = {node: samples for node, samples in recent.items() if samples}
 
-    def with_own(self, own: Sequence[Sample], answering: Collection[NodeId]) -> list[list[Sample]]:
+    def with_own(self, own: Sequence[Sample], responsive: Collection[NodeId]) -> list[list[Sample]]:
         """Return the samples of all processes. The newest interval is omitted until every responding node has it."""
         last = own[-1].moment if own else 0
-        if any(self._last_moment(node) == last - 1 for node in answering):
+        if any(self._last_interval(node) == last - 1 for node in responsive):
             last -= 1
         return [[one for one in samples if one.moment <= last] for samples in (own, *self._by_node.values())]
 
-    def _last_moment(self, node: NodeId) -> int:
+    def _last_interval(self, node: NodeId) -> int:
         return self._by_node[node][-1].moment if self._by_node.get(node) else 0
 
 
@@ -61,21 +61,21 @@ def series(processes: Iterable[Sequence[Sample]]) -> Series:
                 rates = [count / seconds for count in counters[1]]
             steps.setdefault(after.moment, []).append([after.connections, *rates])
     found: Series = {name: [] for name in ("time", "connections", "commits", "errors", "statements", "p50", "p99")}
-    for moment in each(sorted(steps)):
-        connections, commits, errors, *buckets = map(sum, zip(*steps[moment], strict=True))
+    for interval in each(sorted(steps)):
+        connections, commits, errors, *buckets = map(sum, zip(*steps[interval], strict=True))
         values = connections, commits, errors, sum(buckets), quantile(buckets, 0.5), quantile(buckets, 0.99)
-        for column, value in zip(found.values(), (moment * SAMPLE_SECONDS, *values), strict=True):
+        for column, value in zip(found.values(), (interval * SAMPLE_SECONDS, *values), strict=True):
             column.append(None if value is None else round(value, 3))
     return found
 
 
 def quantile(buckets: Sequence[float], share: float) -> float | None:
     """Return the latency quantile `share` in milliseconds, or None if there were no statements."""
-    left = sum(buckets) * share
-    if not left:
+    remaining = sum(buckets) * share
+    if not remaining:
         return None
     for count, (low, high) in zip(buckets, pairwise((0.0, *LATENCY_BOUNDS)), strict=False):
-        if left <= count:
-            return 1000 * (low + (high - low) * left / count)
-        left -= count
+        if remaining <= count:
+            return 1000 * (low + (high - low) * remaining / count)
+        remaining -= count
     return 1000 * LATENCY_BOUNDS[-1]

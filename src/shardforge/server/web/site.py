@@ -83,7 +83,7 @@ class Site:
         app = web.Application(middlewares=[_charged, _guarded], client_max_size=REQUEST_BYTES_MAX)
         app.add_routes(
             [
-                web.get("/", self._front),
+                web.get("/", self._front_page),
                 web.get("/metrics", self._scrape),
                 web.get("/metrics/", self._scrape),
                 web.get("/livez", self._live),
@@ -167,14 +167,14 @@ class Site:
         if self._sessions.ready:
             return web.Response(text="ready\n")
         why = "is stopping" if self._sessions.stopping else "cannot reach a majority of its cluster"
-        known = self._sessions.refusal() or self._sessions.sickness()
-        return web.Response(status=503, text=f"not ready: {known or f'this node {why}'}\n")
+        reason = self._sessions.refusal() or self._sessions.sickness()
+        return web.Response(status=503, text=f"not ready: {reason or f'this node {why}'}\n")
 
     async def _safe(self, _: web.Request) -> web.Response:
         """Succeed if the node is ready and its replicas are caught up."""
         response = self._readiness()
-        if self._sessions.ready and (lack := self._why_not_caught_up()):
-            return web.Response(status=503, text=f"not ready: {lack}\n")
+        if self._sessions.ready and (reason := self._why_not_caught_up()):
+            return web.Response(status=503, text=f"not ready: {reason}\n")
         return response
 
     async def _scrape(self, request: web.Request) -> web.Response:
@@ -188,7 +188,7 @@ class Site:
 
     # ---- for browsers ----------------------------------------------------------------------------
 
-    async def _front(self, request: web.Request) -> web.Response:
+    async def _front_page(self, request: web.Request) -> web.Response:
         if "text/html" not in request.headers.get("Accept", ""):
             return await self._scrape(request)  # a scraper may be configured without a path
         if self._sessions.config.security.tls_required and not request.secure:
@@ -204,9 +204,9 @@ class Site:
         return web.Response(body=self._files[name], content_type=_TYPES[name.rpartition(".")[2]], charset="utf-8")
 
     async def _log_in(self, request: web.Request) -> web.Response:
-        given = await _body(request, Credentials)
+        credentials = await _body(request, Credentials)
         token = await self._visitors.log_in(
-            _origin(request), given, request.url.host or "", connection_of(request).ticket
+            _origin(request), credentials, request.url.host or "", connection_of(request).ticket
         )
         return _json({"token": token})
 
@@ -219,9 +219,9 @@ class Site:
 
     async def _view(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
-        return await self._of_all_nodes(visitor, getattr(self.views, request.match_info["view"])(visitor))
+        return await self._cluster_response(visitor, getattr(self.views, request.match_info["view"])(visitor))
 
-    async def _of_all_nodes(self, visitor: Visitor, view: Awaitable[Any]) -> web.Response:
+    async def _cluster_response(self, visitor: Visitor, view: Awaitable[Any]) -> web.Response:
         found, missing = await self.views.with_missing(visitor, view)
         response = _json(found)
         response.headers["Missing-Nodes"] = ",".join(map(str, missing))
@@ -237,10 +237,10 @@ class Site:
     async def _statements(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
         try:
-            chosen = msgspec.convert(dict(request.query), Selection, strict=False)
+            selection = msgspec.convert(dict(request.query), Selection, strict=False)
         except msgspec.ValidationError as error:
             raise QueryError(f"the request cannot be read: {error}", "22023") from None
-        return await self._of_all_nodes(visitor, self.views.statements(visitor, chosen))
+        return await self._cluster_response(visitor, self.views.statements(visitor, selection))
 
     async def _plan(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)

@@ -112,8 +112,8 @@ class Views:
 
     async def collect_readings(self, instance: Instance) -> Collection[NodeId]:
         """Fetch new samples from the other processes, and return the nodes that responded."""
-        living = () if instance.membership is None else instance.membership.roster.values()
-        after = self._readings.known_until(set(living).intersection(self._members().others))
+        live_nodes = () if instance.membership is None else instance.membership.roster.values()
+        after = self._readings.known_until(set(live_nodes).intersection(self._members().others))
         arrived = await samples_of_others(instance, after)
         self._readings.add(arrived, instance.clock.wall_us() // (SAMPLE_SECONDS * 10**6))
         return arrived.keys()
@@ -122,7 +122,7 @@ class Views:
         """Return the most expensive statements that match the selection."""
         statements = Statements(visitor.instance)
         counted, works, misses = await asyncio.gather(
-            self._as(visitor, _watched_statements), statements.work(chosen.minutes), statements.misses()
+            self._run_as(visitor, _watched_statements), statements.work(chosen.minutes), statements.misses()
         )
         return [
             {
@@ -147,7 +147,7 @@ class Views:
         index on a JSON key, could still reveal a constant. Those two are shown only to superusers and to the role that
         ran the statement.
         """
-        watched = await self._as(visitor, _watched_statements)
+        watched = await self._run_as(visitor, _watched_statements)
         role = visitor.instance.catalog.role_named(which.user)
         if role is None or all(one.identity != which for one in watched.statements):
             raise QueryError("this statement is no longer tracked", "42704")
@@ -170,7 +170,7 @@ class Views:
 
     async def sessions(self, visitor: Visitor) -> list[Json]:
         """Return the sessions of the cluster, and the sessions that each one waits for."""
-        return await self._as(visitor, _sessions)
+        return await self._run_as(visitor, _sessions)
 
     async def signal(self, visitor: Visitor, signal: Signal) -> Json:
         """Cancel a statement or terminate a session, unless it has started another statement since the user saw it."""
@@ -183,7 +183,7 @@ class Views:
             rows, _ = await session.execute(f"SELECT pg_catalog.{function}($1)", [signal.pid])
             return {"done": rows[0][0]}
 
-        return await self._as(visitor, send)
+        return await self._run_as(visitor, send)
 
     async def backups(self, visitor: Visitor) -> list[Json]:
         """Return the times of the last backups to each destination that the cluster still has a record of."""
@@ -194,7 +194,7 @@ class Views:
             raise QueryError("this node cannot reach a majority", "57P03")
         return [one._asdict() for one in backups_in(await store.protected_timestamps.rows(), store.oracle.timeline)]
 
-    async def _as[T](self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
+    async def _run_as[T](self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
         begin = partial(self._sessions.begin, visitor.instance, visitor.role, visitor.attempt, _SETTINGS)
         return await self._in_session(begin, work)
 
@@ -242,7 +242,7 @@ async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[s
         return [f"This statement cannot be planned now, or not outside its session: {reason}"]
 
 
-def _age(timestamp: int, now_us: int) -> float:
+def _age_seconds(timestamp: int, now_us: int) -> float:
     """Return the seconds since an SQL timestamp."""
     return max(0.0, (now_us - UNIX_EPOCH_TO_2000_US - timestamp) / 1e6)
 
@@ -262,8 +262,8 @@ async def _sessions(session: Session) -> list[Json]:
                 "state": one.state,
                 "text": one.query[:TEXT_SHOWN],
                 "began": one.query_start + UNIX_EPOCH_TO_2000_US,
-                "seconds": _age(one.query_start, now_us),
-                "transaction_seconds": None if one.xact_start is None else _age(one.xact_start, now_us),
+                "seconds": _age_seconds(one.query_start, now_us),
+                "transaction_seconds": None if one.xact_start is None else _age_seconds(one.xact_start, now_us),
                 "waits_for": await session.backends.blocking(one.pid) if one.awaited_lock else [],
             }
         )

@@ -74,7 +74,7 @@ class Visitors:
         proved: tuple[Verifier, ...] = ()
         if await sessions.logins.needs_password(instance, attempt):
             proved = await sessions.logins.verifiers(instance, role)
-        elif not origin.tls and not _is_literal(site):
+        elif not origin.tls and not _is_ip_or_localhost(site):
             # DNS rebinding: another site can point its own name at this address, and would then have the same origin.
             raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
         try:
@@ -104,9 +104,9 @@ class Visitors:
         sessions, login = self._sessions, self._logins.get(token)
         check_tls(sessions.config.security, origin, _TLS_HINT)
         if login is None:
-            raise self._ended(token, "this node does not know it. The node may have restarted")
+            raise self._revoke(token, "this node does not know it. The node may have restarted")
         if sessions.clock.monotonic_ns() >= login.ends_ns:
-            raise self._ended(token, f"it lasts {LOGIN_SECONDS // 3600} hours")
+            raise self._revoke(token, f"it lasts {LOGIN_SECONDS // 3600} hours")
         attempt = login.attempt._replace(origin=origin)
         instance = await (sessions.for_status() if for_status else sessions.serving())
         role = instance.catalog.role_named(attempt.user)
@@ -114,14 +114,14 @@ class Visitors:
             proved = bool(login.proved) and login.proved == await sessions.logins.verifiers(instance, role)
             if not await sessions.logins.needs_password(instance, attempt) or proved:
                 return Visitor(attempt, role, instance)
-        raise self._ended(token, "the role, its password or the access rules have changed")
+        raise self._revoke(token, "the role, its password or the access rules have changed")
 
-    def _ended(self, token: str, reason: str) -> NetworkError:
+    def _revoke(self, token: str, reason: str) -> NetworkError:
         self.log_out(token)
         return NetworkError(f"the login has ended, because {reason}", "28000", hint="Log in again.")
 
 
-def _is_literal(host: str) -> bool:
+def _is_ip_or_localhost(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -64,9 +64,9 @@ class Later[T](Awaited):
     def settle_by(self, task: asyncio.Task[T]) -> None:
         """Take the outcome from a task. The task's owner logs internal errors, and cancels it when the node stops."""
         self._worker = task
-        task.add_done_callback(self._worker_ended)
+        task.add_done_callback(self._on_worker_done)
 
-    def _worker_ended(self, task: asyncio.Task[T]) -> None:
+    def _on_worker_done(self, task: asyncio.Task[T]) -> None:
         error = MovedError() if task.cancelled() else task.exception()
         if error is None:
             self.settle(task.result())

@@ -44,7 +44,7 @@ UNREACHABLE_SECONDS: Final = 10.0
 """How long a call keeps retrying while no leader can be reached."""
 ANSWER_SECONDS: Final = 2.5
 """Timeout after which an unanswered call is retried. A live leader responds with `Working` well before this."""
-BYTES_A_SECOND: Final = 5e6
+BYTES_PER_SECOND: Final = 5e6
 """The assumed network throughput, used to extend the timeout of large calls."""
 PAUSE_SECONDS_MIN: Final = 0.02
 BACKOFF: Final = Backoff(PAUSE_SECONDS_MIN, 0.25)
@@ -184,7 +184,7 @@ class RemoteCall[A: Answer](Later[A]):
         """Whether the response is expected in a frame. Only the first attempt is sent in one."""
         self.silence = 0.0
         """How long the response to the first attempt has been outstanding, in seconds accumulated by ticks."""
-        self._heard = 0.0
+        self._last_heard_at = 0.0
 
     def begin(self) -> Later[A]:
         """Send the first attempt."""
@@ -204,11 +204,11 @@ class RemoteCall[A: Answer](Later[A]):
             self.framed = call is not None and not self._pause and client.host.peers.try_call(shard.node, body)
             if self.framed:
                 return
-            self._heard = self._heard or client.now()
-            seconds = (2 if self._pause else 1) * ANSWER_SECONDS + len(body) / BYTES_A_SECOND
-            client.network.call(shard.node, METHOD, body, seconds).add_done_callback(self._returned)
+            self._last_heard_at = self._last_heard_at or client.now()
+            seconds = (2 if self._pause else 1) * ANSWER_SECONDS + len(body) / BYTES_PER_SECOND
+            client.network.call(shard.node, METHOD, body, seconds).add_done_callback(self._on_rpc_done)
 
-    def _returned(self, sent: asyncio.Future[bytes]) -> None:
+    def _on_rpc_done(self, sent: asyncio.Future[bytes]) -> None:
         outcome: Answer | DatabaseError | None = None
         try:
             if not sent.cancelled() and sent.result():
@@ -224,9 +224,9 @@ class RemoteCall[A: Answer](Later[A]):
             return
         self.framed = False
         if outcome is None or (kind is NetworkError and cast("NetworkError", outcome).sqlstate == "08006"):
-            self._repeat()
+            self._retry()
         elif kind is Working:
-            self._heard = client.now()
+            self._last_heard_at = client.now()
             self._send(None)
         elif kind is Moved:
             client.forget(self.shard)
@@ -234,10 +234,10 @@ class RemoteCall[A: Answer](Later[A]):
             del client.unanswered[self._number]
             self.settle(cast("A | DatabaseError", outcome))
 
-    def _repeat(self) -> None:
+    def _retry(self) -> None:
         client, shard = self._client, self.shard
-        failure, self._heard = client.failure(shard), self._heard or client.now() - self.silence
-        if failure is None and client.now() - max(self._heard, shard.recovering_at) <= UNREACHABLE_SECONDS:
+        failure, self._last_heard_at = client.failure(shard), self._last_heard_at or client.now() - self.silence
+        if failure is None and client.now() - max(self._last_heard_at, shard.recovering_at) <= UNREACHABLE_SECONDS:
             client.search()
             self._pause = BACKOFF.after(self._pause) or BACKOFF.first
             asyncio.get_running_loop().call_later(self._pause, self._send, self._call)
@@ -284,8 +284,8 @@ class ShardClient:
         self._is_upgraded = False
         """Whether the newest cluster version is known to be active. That never reverts, so calls can skip the check."""
         self._searches: dict[NodeId, asyncio.Future[bytes]] = {}
-        self._searched = -PAUSE_SECONDS_MIN
-        self.router: Router[Shard] = Router([self._vacant(KEY_SPACE_START, KEY_SPACE_END, 0)])
+        self._last_search_at = -PAUSE_SECONDS_MIN
+        self.router: Router[Shard] = Router([self._placeholder(KEY_SPACE_START, KEY_SPACE_END, 0)])
         network.serve(LOCATE, self._on_locate)
 
     def now(self) -> float:
@@ -321,7 +321,7 @@ class ShardClient:
             if remote is not None and remote.framed:
                 remote.take(decode_error(answer) if isinstance(answer, bytes) else answer)
 
-    def repeat_calls(self, node: NodeId) -> None:
+    def retry_calls(self, node: NodeId) -> None:
         """Retry the calls that were sent to a node in frames, because the connection to it broke."""
         for remote in list(self.unanswered.values()):
             if remote.framed and remote.shard.node == node:
@@ -383,29 +383,29 @@ class ShardClient:
         start, end = new.descriptor.span.bounds
         old = [shard for shard, _, _ in self.router.shards_of(start, end)]
         low, high = old[0].descriptor.span.start, old[-1].descriptor.span.end
-        before = [self._vacant(low, start, old[0].age)] if low < start else []
-        behind = [self._vacant(end, high, old[-1].age)] if end < high else []
-        self.router.splice([*before, new, *behind])
+        before = [self._placeholder(low, start, old[0].age)] if low < start else []
+        after = [self._placeholder(end, high, old[-1].age)] if end < high else []
+        self.router.splice([*before, new, *after])
         for shard in old:
             shard.retire()
         for listener in self.listeners:
             listener()
 
-    def _vacant(self, start: bytes, end: bytes, age: int) -> Shard:
+    def _placeholder(self, start: bytes, end: bytes, age: int) -> Shard:
         return Shard(self, ShardDescriptor(UNKNOWN, Span(start, end), 0), age)
 
     def search(self) -> None:
         """Ask the other nodes which shards they lead. Repeated searches are rate-limited."""
-        if self.now() - self._searched < PAUSE_SECONDS_MIN:
+        if self.now() - self._last_search_at < PAUSE_SECONDS_MIN:
             return
-        self._searched = self.now()
+        self._last_search_at = self.now()
         for location in self.recovering:
             self.learn(location)
         for node in self._nodes():
             if node != self.host.node and node not in self._searches:
                 seconds = LOCATE_SECONDS + self.distance_seconds(node)
-                asked = self._searches[node] = self.network.call(node, LOCATE, b"", seconds)
-                asked.add_done_callback(partial(self._located, node))
+                future = self._searches[node] = self.network.call(node, LOCATE, b"", seconds)
+                future.add_done_callback(partial(self._on_located, node))
 
     async def locate(self) -> None:
         """Search for leaders, and wait until every node has responded or timed out."""
@@ -413,10 +413,10 @@ class ShardClient:
         if self._searches:
             await asyncio.wait(self._searches.values())
 
-    def _located(self, node: NodeId, asked: asyncio.Future[bytes]) -> None:
+    def _on_located(self, node: NodeId, future: asyncio.Future[bytes]) -> None:
         del self._searches[node]
-        if not asked.cancelled() and asked.exception() is None:
-            for location in unpack(asked.result(), list[Location]):
+        if not future.cancelled() and future.exception() is None:
+            for location in unpack(future.result(), list[Location]):
                 self.learn(location)
 
     def _on_locate(self, _sender: NodeId, _body: bytes) -> bytes:
@@ -431,21 +431,21 @@ class _Gathering[A: Answer](Later[list[A | None]]):
         super().__init__()
         self._outcomes: list[A | DatabaseError | None] = []
         self._awaited: list[Awaited | None] = []
-        self._left = 0
+        self._remaining = 0
 
     def begin(self, calls: Sequence[tuple[Shard, Call[A]]]) -> Later[list[A | None]]:
-        self._left = len(calls)
-        for place, (shard, call) in enumerate(calls):
+        self._remaining = len(calls)
+        for index, (shard, call) in enumerate(calls):
             self._outcomes.append(None)
-            self._awaited.append(shard.call(call, partial(self._take, place)))
+            self._awaited.append(shard.call(call, partial(self._take, index)))
         if not calls:
             self.settle([])
         return self
 
     def _take(self, place: int, outcome: A | DatabaseError) -> None:
         self._outcomes[place] = None if isinstance(outcome, MovedError) else outcome
-        self._left -= 1
-        if not self._left:
+        self._remaining -= 1
+        if not self._remaining:
             errors = [one for one in self._outcomes if isinstance(one, DatabaseError)]
             self.settle(errors[0] if errors else cast("list[A | None]", self._outcomes))
 

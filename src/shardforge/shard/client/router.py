@@ -41,12 +41,12 @@ class Router[R: Routed]:
     def splice(self, shards: list[R]) -> None:
         """Replace the entries that cover the same key range as `shards`, which must be adjacent and in key order."""
         first = bisect_left(self._starts, shards[0].descriptor.span.start)
-        behind = bisect_right(self._ends, shards[-1].descriptor.span.end)
+        stop = bisect_right(self._ends, shards[-1].descriptor.span.end)
         self.generation += 1
         # Build a new list, because callers may be iterating over the old one.
-        self._shards = [*self._shards[:first], *shards, *self._shards[behind:]]
-        self._starts[first:behind] = [shard.descriptor.span.start for shard in shards]
-        self._ends[first:behind] = [shard.descriptor.span.end for shard in shards]
+        self._shards = [*self._shards[:first], *shards, *self._shards[stop:]]
+        self._starts[first:stop] = [shard.descriptor.span.start for shard in shards]
+        self._ends[first:stop] = [shard.descriptor.span.end for shard in shards]
 
     @property
     def shards(self) -> list[R]:

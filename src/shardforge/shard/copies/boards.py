@@ -35,7 +35,7 @@ REMOVED: Final = 1
 """Note kind for the removal of a transaction's pending commit."""
 WRITING: Final = 2
 """Note kind for a batch that is about to be written to the engine: its last entry, its size and its `Commits`."""
-PREWRITTEN_MANY: Final = 3
+PREWRITTEN_FOOTPRINT: Final = 3
 """Like `PREWRITTEN`, but with the spans that cover the commit (its footprint) instead of its keys."""
 WRITING_MUCH: Final = 4
 """Like `WRITING`, but with only the keys of the new versions."""
@@ -47,7 +47,7 @@ _WORD_BYTES: Final = 8
 _HEAD_BYTES: Final = 64
 _LENGTH_BYTES: Final = 4
 _NODE: Final = 0
-_ASKED_NS: Final = 1
+_REQUESTED_NS: Final = 1
 _GENERATION: Final = 0
 _END: Final = 1
 _LEASE_US: Final = 2
@@ -168,12 +168,12 @@ class Page:
     @property
     def asked_ns(self) -> int:
         """When the process last requested a snapshot timestamp."""
-        asked_ns: int = self._words[_ASKED_NS]
+        asked_ns: int = self._words[_REQUESTED_NS]
         return asked_ns
 
     def post_asked(self, now_ns: int) -> None:
         """Set `asked_ns`."""
-        self._words[_ASKED_NS] = now_ns
+        self._words[_REQUESTED_NS] = now_ns
 
     def post_lease(self, until_us: int) -> None:
         """Publish when this process's lease as the controller expires."""

@@ -26,7 +26,7 @@ OFFERS_MAX: Final = 4
 
 Under load a follower never reaches the newest read index, so it needs the older ones too.
 """
-HIDING_NS: Final = 100_000_000
+REFETCH_AFTER_NS: Final = 100_000_000
 """A read index is fetched again once its pending commits have kept readers from using the copy for this long."""
 
 
@@ -46,7 +46,7 @@ class Copy(VersionReader):
         self._pending = PendingKeys((), {})
         self._missed_since_ns = 0
         """When a reader first could not use the copy under the current read index, or 0."""
-        self._offers: list[ReadIndex] = []
+        self._read_indexes: list[ReadIndex] = []
         """Later read indexes that the replica is not yet known to have applied, oldest first."""
 
     @property
@@ -69,7 +69,7 @@ class Copy(VersionReader):
 
     def reads_at(self, timestamp: int) -> bool:
         """Whether the copy has every commit up to an allocated timestamp, for each key that `knows` accepts."""
-        if timestamp > self._proven or self._offers:
+        if timestamp > self._proven or self._read_indexes:
             self._prove()
         if timestamp > self._proven or timestamp < self._collected() or not self.is_usable:
             return False
@@ -78,7 +78,7 @@ class Copy(VersionReader):
 
     def _prove(self) -> None:
         """Advance to the newest read index that the replica has applied."""
-        offers, applied = self._offers, self._applied()
+        offers, applied = self._read_indexes, self._applied()
         count = len(offers)
         while count and offers[count - 1].index > applied:
             count -= 1
@@ -89,7 +89,7 @@ class Copy(VersionReader):
             del offers[:count]
 
     def note_miss(self, now_ns: int) -> None:
-        """Record a read that could not use the copy. Drop the read index if such misses have lasted `HIDING_NS`.
+        """Record a read that could not use the copy. Drop the read index if such misses have lasted `REFETCH_AFTER_NS`.
 
         The pending commits that the index lists may have ended by now. Ending a commit allocates no timestamp, so
         nothing else would cause a new index to be fetched.
@@ -97,7 +97,7 @@ class Copy(VersionReader):
         if self._pending.is_empty or not self.needs_read_index:
             return
         self._missed_since_ns = self._missed_since_ns or now_ns
-        if now_ns - self._missed_since_ns >= HIDING_NS:
+        if now_ns - self._missed_since_ns >= REFETCH_AFTER_NS:
             self._proven, self.reached, self._missed_since_ns = 0, None, 0
 
     def offer(self, index: ReadIndex, hear: Callable[[int], None]) -> None:
@@ -110,21 +110,21 @@ class Copy(VersionReader):
         # A query without a snapshot scans just above the newest timestamp that this process has seen. This copy must
         # refuse such a scan, so the process has to see the index's timestamp first.
         hear(index.timestamp)
-        offers = self._offers
+        offers = self._read_indexes
         last = offers[-1] if offers else self.reached
         if last is None or (index.timestamp, len(last.running)) > (last.timestamp, len(index.running)):
             offers.append(index)
             if len(offers) > OFFERS_MAX:
                 del offers[0]
 
-    def offer_for(self, timestamp: int) -> ReadIndex | None:
+    def read_index_for(self, timestamp: int) -> ReadIndex | None:
         """Return the oldest read index that would serve a timestamp once the replica has applied it."""
-        for offer in self._offers:
+        for offer in self._read_indexes:
             if offer.timestamp >= timestamp:
                 return offer
         return None
 
-    def lacks_proof(self, timestamp: int) -> bool:
+    def is_behind_read_index(self, timestamp: int) -> bool:
         """Whether the copy could serve `timestamp` only after fetching a read index or waiting to apply one."""
         if timestamp <= self._proven or not self.needs_read_index:
             return False

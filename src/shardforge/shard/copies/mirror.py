@@ -23,7 +23,7 @@ from shardforge import limits
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
 from shardforge.shard.calls.copies import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, Board, Note
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_FOOTPRINT, REMOVED, WRITING, Board, Note
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.copies.pending_keys import PendingKeys, has_key_in
 from shardforge.shard.replica.reader import LargeRowError
@@ -40,7 +40,7 @@ CATCH_UPS_MAX: Final = 3
 BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 8_000, small=8)
 """If the mirror tracks more changed keys and recent versions than this, it is considered behind on all keys."""
 LOOKED_MIN: Final = limits.declare(__name__, "LOOKED_MIN", 200, small=6)
-LOOKED_A_FILE: Final = 4
+SCANNED_KEYS_PER_FILE: Final = 4
 """A catch-up costs as much as scanning `LOOKED_MIN` recent keys, plus this many for each file."""
 BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=50_000)
 """A mirror that is more bytes behind than this is abandoned, because catching up would block the event loop."""
@@ -62,11 +62,11 @@ class Mirror(Copy):
         Steps of a large commit are excluded: that load is temporary, and the leader is too busy for calls meanwhile.
         """
         self._recent = self.recent = RecentVersions()
-        self._looked_max = LOOKED_MIN
+        self._scanned_max = LOOKED_MIN
         self._behind_bytes = 0
         self._board = board
         self._position: int = lent.position
-        self._noted: int = lent.applied
+        self._noted_index: int = lent.applied
         """The last entry reported by the notes."""
         self._behind: dict[bytes, int] = {}
         """Keys whose newest version may be missing from both the engine and `recent`, with the entry that writes it."""
@@ -74,11 +74,11 @@ class Mirror(Copy):
         self._all_behind: int = lent.applied
         """Until the engine has applied this entry, any key may be out of date. Reset to 0 afterwards."""
         self._collected_until = 0
-        self._is_lost = False
+        self._is_abandoned = False
 
     @property
     def is_usable(self) -> bool:
-        return not self._is_lost and self.engine.damage is None
+        return not self._is_abandoned and self.engine.damage is None
 
     @property
     def is_due(self) -> bool:
@@ -90,11 +90,11 @@ class Mirror(Copy):
 
     def give_up(self) -> None:
         """Mark the mirror as permanently unusable."""
-        self._is_lost = True
+        self._is_abandoned = True
 
     def _applied(self) -> int:
         self.read_notes()
-        return self._noted
+        return self._noted_index
 
     def _collected(self) -> int:
         return self._collected_until
@@ -105,7 +105,7 @@ class Mirror(Copy):
         """Process the notes published since the last call. If any were overwritten, abandon the mirror."""
         board = self._board
         end = board.end
-        if self._is_lost or (end == self._position and board.generation == self.generation):
+        if self._is_abandoned or (end == self._position and board.generation == self.generation):
             return
         notes = board.notes(self.generation, self._position, end)
         if notes is None:
@@ -122,7 +122,7 @@ class Mirror(Copy):
         for kind, first, second, items in notes:
             if kind == PREWRITTEN:
                 self._note_pending(first, second, items, None)
-            elif kind == PREWRITTEN_MANY:
+            elif kind == PREWRITTEN_FOOTPRINT:
                 self._note_pending(first, second, None, items)
             elif kind == REMOVED:
                 self._note_removed(first)
@@ -141,22 +141,22 @@ class Mirror(Copy):
 
     def _note_versions(self, index: int, size: int, commits: Commits) -> None:
         count = sum([len(commit[1]) for commit in commits])
-        if self._has_room_for(index, size, count) and count:
+        if self._account_batch(index, size, count) and count:
             self._recent.add(index, commits)
 
     def _note_keys(self, index: int, size: int, keys: Sequence[bytes] | None) -> None:
-        if self._has_room_for(index, size, BEHIND_KEYS_MAX + 1 if keys is None else len(keys)):
+        if self._account_batch(index, size, BEHIND_KEYS_MAX + 1 if keys is None else len(keys)):
             for key in keys or ():
                 if key not in self._behind:
                     insort(self._behind_in_order, key)
                 self._behind[key] = index
 
-    def _has_room_for(self, index: int, size: int, count: int) -> bool:
+    def _account_batch(self, index: int, size: int, count: int) -> bool:
         """Account for a batch of `count` versions, and return whether they can be tracked individually.
 
         If they are too many, the mirror falls behind on all keys.
         """
-        self._noted = index
+        self._noted_index = index
         self._behind_bytes += size
         if count > BEHIND_KEYS_MAX or not self._pending.has_large:
             self.keys_noted += count
@@ -177,7 +177,7 @@ class Mirror(Copy):
         if self._pending.hides(key, timestamp):
             return False
         needed = max(self._all_behind, self._behind.get(key, 0))
-        return not needed or self._reaches(needed, timestamp)
+        return not needed or self._catch_up_to(needed, timestamp)
 
     def try_version(self, key: bytes, timestamp: int) -> Entry:
         return self._recent.version(key, timestamp) or super().try_version(key, timestamp)
@@ -186,15 +186,15 @@ class Mirror(Copy):
         if self._pending.hides_span(start, end, timestamp):
             return False
         if self._all_behind > 0 or has_key_in(self._behind_in_order, start, end):
-            return self._reaches(self._noted, timestamp)
-        return self._recent.looked <= self._looked_max or self._reaches(1, timestamp)
+            return self._catch_up_to(self._noted_index, timestamp)
+        return self._recent.looked <= self._scanned_max or self._catch_up_to(1, timestamp)
 
     def stores_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
         if not self.knows_span(start, end, timestamp):
             return False
-        return not has_key_in(self._recent.keys, start, end) or self._reaches(self._noted, timestamp)
+        return not has_key_in(self._recent.keys, start, end) or self._catch_up_to(self._noted_index, timestamp)
 
-    def _reaches(self, index: int, timestamp: int) -> bool:
+    def _catch_up_to(self, index: int, timestamp: int) -> bool:
         """Catch up, and return whether the engine has entry `index` and still retains the versions for `timestamp`."""
         return self.catch_up() >= index and timestamp >= self._collected_until
 
@@ -218,7 +218,7 @@ class Mirror(Copy):
         self._behind_in_order = sorted(self._behind)
         if self._all_behind <= applied:
             self._all_behind = 0
-        self._behind_bytes, self._looked_max = 0, LOOKED_MIN + LOOKED_A_FILE * self.engine.files
+        self._behind_bytes, self._scanned_max = 0, LOOKED_MIN + SCANNED_KEYS_PER_FILE * self.engine.files
         return applied
 
     def _follow_files(self) -> int:

@@ -135,7 +135,7 @@ class ShardFiles(ABC):
         Used when some files are corrupt and there is no other replica.
         """
 
-    def put_in_quarantine(self, reason: str) -> None:
+    def set_quarantine(self, reason: str) -> None:
         """Set `quarantine` in memory. This method does not block."""
         self.quarantine, self.has_unstored_quarantine = reason, True
 
@@ -245,7 +245,7 @@ class DiskFiles(ShardFiles):
         self._engines = engines
         self._files = directory.files
         self._note = self._folder.path / KEPT
-        self._noting = threading.Lock()
+        self._quarantine_lock = threading.Lock()
         """Prevents a delayed `store_quarantine` from undoing `accept_loss`."""
         self._chosen: Engine | None = None
         """The staged engine most recently recorded in metadata.toml. Its folder must not be removed."""
@@ -258,7 +258,7 @@ class DiskFiles(ShardFiles):
         self._read_quarantine()
         path, installing = self._directory.engine_folder(self._shard)
         if not has_segments(self._files, self._folder.wal):
-            self._check_data_left(path)
+            self._check_not_wiped(path)
         log = RaftLog.open(
             self._folder.wal, self._files, segment_size=segment_size(self._files.measure(self._folder.wal).total)
         )
@@ -276,7 +276,7 @@ class DiskFiles(ShardFiles):
         self._was_opened = True
         return engine, log
 
-    def _check_data_left(self, path: Path) -> None:
+    def _check_not_wiped(self, path: Path) -> None:
         """Raise DamageError if a Raft member has lost both its log and its data. A new log would hide the loss."""
         make_durable_folder(self._files, self._folder.wal)
         with closing(self._engine(path)) as engine:
@@ -347,16 +347,16 @@ class DiskFiles(ShardFiles):
         if staged is not self._chosen:
             staged.flush()
             if old.damage is not None:
-                self._directory.keep_damaged(self._shard, self._engines.folder_of(old), str(old.damage))
+                self._directory.preserve_damaged(self._shard, self._engines.folder_of(old), str(old.damage))
             self._directory.use_folder(self._engines.folder_of(staged), installing=installing)
             self._chosen = staged
         self._engines.retire(old)
         try:
-            self._move_in(staged)
+            self._reopen_in_place(staged)
         except DamageError as error:  # the old files are gone, so the replica cannot fall back to them
             raise EngineError(f"could not open the new data of shard {self._shard}: {error.message}") from error
 
-    def _move_in(self, engine: Engine) -> None:
+    def _reopen_in_place(self, engine: Engine) -> None:
         """Reopen the engine that metadata.toml names after moving its folder to `data`. It has no readers yet."""
         engine.close()
         path, _ = self._directory.engine_folder(self._shard)
@@ -374,41 +374,41 @@ class DiskFiles(ShardFiles):
         kept = self.kept is not None
         engine, log = open_salvaged(self._directory, path, shard, node, self._engines, wall_us, kept, self._note_loss)
         if self._engines.folder_of(engine).name != DATA:  # the engine was rebuilt in another folder
-            self._move_in(engine)
+            self._reopen_in_place(engine)
         return engine, log
 
     def _note_loss(self, loss: Loss) -> None:
         damage, commits, writes, is_silent = loss
         if is_silent or (commits and self._shard == META_SHARD):
-            self.put_in_quarantine(damage if is_silent else _log_lost(commits))
+            self.set_quarantine(damage if is_silent else _log_loss_reason(commits))
             self.store_quarantine()
         if damage or (commits and self._shard != META_SHARD):
-            self.keep_files(ReadOnly(damage or _log_lost(commits), commits, writes))
+            self.keep_files(ReadOnly(damage or _log_loss_reason(commits), commits, writes))
         self._read_quarantine()
 
     def _read_quarantine(self) -> None:
         try:
             self.quarantine = self._files.read(self._folder.path / QUARANTINE).decode(errors="replace") or "unknown"
         except FileNotFoundError:
-            kept = self.kept
-            if kept is not None and kept.commits:
-                self.quarantine = f"it lost {kept.commits}"
+            marker = self.kept
+            if marker is not None and marker.commits:
+                self.quarantine = f"it lost {marker.commits}"
 
     def store_quarantine(self) -> None:
         """Write the reason for the quarantine to the shard's folder."""
-        with self._noting:
+        with self._quarantine_lock:
             if self.has_unstored_quarantine:
                 write_whole(self._files, self._folder.path / QUARANTINE, self.quarantine.encode())
                 super().store_quarantine()
 
     def accept_loss(self) -> None:
         """Remove the marker files that record the loss."""
-        with self._noting:
-            kept = self.kept
-            if kept is not None and kept.reason == _log_lost(kept.commits):
+        with self._quarantine_lock:
+            marker = self.kept
+            if marker is not None and marker.reason == _log_loss_reason(marker.commits):
                 self._files.remove(self._note)
-            elif kept is not None:
-                self.keep_files(ReadOnly(kept.reason, is_accepted=True))
+            elif marker is not None:
+                self.keep_files(ReadOnly(marker.reason, is_accepted=True))
             with suppress(FileNotFoundError):
                 self._files.remove(self._folder.path / QUARANTINE)
             self._files.sync_folder(self._folder.path)
@@ -488,7 +488,7 @@ class DiskFiles(ShardFiles):
             forked.close()
             log.close()
         self._child = DiskFiles(self._directory, child.id, self._engines)
-        self._directory.place_shard(child.id)
+        self._directory.publish_shard(child.id)
         return self._child
 
     def _finish_install(self, log: ShardLog, engine: Engine) -> None:
@@ -506,11 +506,11 @@ type Forked = tuple[ShardFiles, Engine, ShardLog]
 
 def fork(files: ShardFiles, division: Division, engine: Engine) -> Forked | None:
     """Create and open the child of a split. Return None if it already exists, as during replay. This blocks."""
-    made = files.fork(division, engine)
-    return None if made is None else (made, *made.open())
+    child_files = files.fork(division, engine)
+    return None if child_files is None else (child_files, *child_files.open())
 
 
-def _log_lost(commits: str) -> str:
+def _log_loss_reason(commits: str) -> str:
     return f"its log lost {commits}"
 
 

@@ -31,7 +31,7 @@ AGAIN_SECONDS = 0.2
 """The interval between retries while the disk is full."""
 SPARE_BYTES: Final = 256 << 10
 """The log space that must remain after a command that stores values."""
-LAST_BYTES: Final = 64 << 10
+DELETE_SPARE_BYTES: Final = 64 << 10
 """The log space that must remain after a delete."""
 RELEASED_BYTES: Final = 256 << 10
 """How much of the node's reserve file is released for each retry."""
@@ -54,14 +54,14 @@ def writes_rows(command: Command) -> bool:
     return isinstance(command, Piece | Fragment)
 
 
-def lacks_room(error: Exception) -> bool:
+def is_out_of_space(error: Exception) -> bool:
     """Whether an operation failed only because the disk is full."""
     return isinstance(error, NoSpaceError) or (isinstance(error, OSError) and is_full(error))
 
 
 def is_damage(error: Exception) -> bool:
     """Return True for corruption and False for a full disk. Any other error is unrecoverable, and is re-raised."""
-    if not isinstance(error, DamageError) and not lacks_room(error):
+    if not isinstance(error, DamageError) and not is_out_of_space(error):
         raise error
     return isinstance(error, DamageError)
 
@@ -83,7 +83,7 @@ class Room:
         """Fail all waits for space, because the replica is closing."""
         self._closed = True
 
-    def is_ample(self, log: ShardLog, size: int) -> bool:
+    def has_ample_space(self, log: ShardLog, size: int) -> bool:
         """Whether there is enough space to skip `admit` for an entry of this size."""
         return not self._disk.full and log.room >= size + SPARE_BYTES
 
@@ -100,11 +100,11 @@ class Room:
             fits = await self.take(log, size + SPARE_BYTES)
         if grows:
             # In a cluster, keep accepting small writes for the short time until another node takes over as leader.
-            borne = 0 if alone else reserve_size(disk.space.total) // 8
-            return None if fits and self._overdrawn <= borne else stores_values
-        if not fits and log.room < size + LAST_BYTES:
+            overdraft_max = 0 if alone else reserve_size(disk.space.total) // 8
+            return None if fits and self._overdrawn <= overdraft_max else stores_values
+        if not fits and log.room < size + DELETE_SPARE_BYTES:
             await disk.release(size + SPARE_BYTES)
-            if not await self.take(log, size + LAST_BYTES):
+            if not await self.take(log, size + DELETE_SPARE_BYTES):
                 return writes_rows
         return None
 
@@ -126,14 +126,14 @@ class Room:
         while True:
             waited = self.missing is not None
             try:
-                done = await work()
+                result = await work()
             except (NoSpaceError, OSError) as error:
-                if not lacks_room(error):
+                if not is_out_of_space(error):
                     raise
                 self.missing = no_space()
             else:
                 self.missing = None
-                return done
+                return result
             await self.wait(AGAIN_SECONDS if waited else 0)
             await self._disk.refused()
             await self._disk.release(RELEASED_BYTES)

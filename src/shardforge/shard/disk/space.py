@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from shardforge.storage.space import Pressure, Space, full_mark
+from shardforge.storage.space import Pressure, Space, full_threshold
 
-_LOOKS_BEFORE_FULL = 8
+_MEASUREMENTS_BEFORE_FULL = 8
 """The disk is measured again once the logs have used an eighth of the remaining space.
 
 That is early enough, although each logged byte may take three on disk.
@@ -33,20 +33,20 @@ class NodeSpace:
         """The last measurement. Its total is 0 if the node has no disk."""
         self.full = False
         self.watch: DiskMonitor | None = None
-        self._until_look = 0
+        self._bytes_until_measure = 0
 
     def learn(self, space: Space, unwritten: int) -> None:
         """Record a measurement. `unwritten` is the number of bytes that replicas have accepted but not yet written."""
         self.space, self.full = space, space.pressure is Pressure.FULL
-        self._until_look = (space.free - full_mark(space.total, unwritten)) // _LOOKS_BEFORE_FULL
+        self._bytes_until_measure = (space.free - full_threshold(space.total, unwritten)) // _MEASUREMENTS_BEFORE_FULL
 
     async def taken(self, size: int) -> None:
         """Account for bytes that a log has allocated, and measure the disk again if they add up to enough.
 
         Measurements are triggered by bytes written because writers can fill a disk very quickly.
         """
-        self._until_look -= size
-        if self._until_look < 0 and self.watch is not None:
+        self._bytes_until_measure -= size
+        if self._bytes_until_measure < 0 and self.watch is not None:
             await self.watch.look()
 
     async def refused(self) -> None:

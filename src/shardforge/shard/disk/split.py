@@ -53,7 +53,7 @@ class Division(NamedTuple):
     @property
     def cleared(self) -> list[tuple[bytes, bytes]]:
         """The engine spans that no longer belong to the parent."""
-        return mvcc.everything_of(self.child.span.start, self.child.span.end)
+        return mvcc.all_spans_of(self.child.span.start, self.child.span.end)
 
 
 def division(shard: ShardDescriptor, members: ConfState, command: Split, term: int, attempt: int) -> Division | None:

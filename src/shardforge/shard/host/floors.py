@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.state import Raft
 
-_REQUESTS: Final = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
-_ANSWERS: Final = frozenset((MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE))
+_VOTE_REQUESTS: Final = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
+_VOTE_RESPONSES: Final = frozenset((MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE))
 
 
 class Floor(NamedTuple):
@@ -43,9 +43,9 @@ def admit(raft: Raft, floor: Floor, message: Message) -> bool:
     floor, it also ignores votes granted to it.
     """
     raise_term(raft, floor)
-    if message.kind in _REQUESTS:
+    if message.kind in _VOTE_REQUESTS:
         return (message.log_term, message.index) >= (floor.log_term, floor.log_index)
-    return message.kind not in _ANSWERS or message.reject or has_reached(raft, floor)
+    return message.kind not in _VOTE_RESPONSES or message.reject or has_reached(raft, floor)
 
 
 def has_reached(raft: Raft, floor: Floor) -> bool:

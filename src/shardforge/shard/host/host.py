@@ -23,7 +23,7 @@ from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.disk.files import Forked, ReadOnly, ShardFiles
 from shardforge.shard.disk.space import NodeSpace
 from shardforge.shard.host.floors import Floor, admit
-from shardforge.shard.host.idle import LULL_SECONDS, IdleDetector, IdleSkipper, in_step
+from shardforge.shard.host.idle import SKIP_SECONDS_MAX, IdleDetector, IdleSkipper, aligned_delay
 from shardforge.shard.host.reopen import Reopener
 from shardforge.shard.host.scrub import Scrub
 from shardforge.shard.host.snapshot_service import SnapshotService
@@ -55,7 +55,7 @@ FilesOf = Callable[[ShardDescriptor], ShardFiles]
 DAMAGE_SECONDS = 5.0
 """How often an idle node checks whether the scrub or a compaction has detected corruption."""
 RESIGN_SECONDS = 30.0
-AT_REST_NS = 2_000_000_000
+IDLE_NS = 2_000_000_000
 MANY_REPLICAS = 16
 """With fewer replicas than this, periodic work is too cheap to be worth skipping."""
 
@@ -105,16 +105,16 @@ class Host:
         self._on_failure = on_failure
         self.blocking = blocking
         self._tasks = Tasks()
-        self._reopening = Reopener(clock, self._tasks, self.reopen, self._give_up)
+        self._reopening = Reopener(clock, self._tasks, self.reopen, self._mark_corrupt)
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
-        self._ticked: list[Replica] | None = None
-        self._ticked_at = 0
-        """The value of `Sleep.changes` at which `_ticked`, the cached list of awake replicas, was computed."""
+        self._awake: list[Replica] | None = None
+        self._awake_version = 0
+        """The value of `Sleep.changes` at which `_awake`, the cached list of awake replicas, was computed."""
         self._listeners: list[Callable[[Replica], None]] = []
         self.reshape_listeners: list[Callable[[Replica], None]] = []
         """Called, before the other listeners, with the child of a split or the replica that a merge has enlarged."""
-        self._heard = Signal()
+        self._activity = Signal()
         self.scrub = Scrub(lambda: self.replicas, clock, blocking, randomness, options.scrub_rate)
         self._started = self._closing = False
         self._dropping: set[Replica] = set()
@@ -122,13 +122,13 @@ class Host:
         self._resigned_at = float("-inf")
         self._told: set[ShardId] = set()
         """The shards whose corruption has been reported."""
-        self._repairs_told = 0
+        self._repairs_reported = 0
         self.leases_asked = 0
-        self._rest = IdleDetector(AT_REST_NS)
+        self._idle_detector = IdleDetector(IDLE_NS)
         self._unwritten = 0
         # The total can only fall while shards sleep.
-        self._unwritten_lull = IdleSkipper(longest_seconds=4 * LULL_SECONDS)
-        self._replicas_lull = IdleSkipper(longest_seconds=DAMAGE_SECONDS)
+        self._unwritten_skipper = IdleSkipper(longest_seconds=4 * SKIP_SECONDS_MAX)
+        self._upkeep_skipper = IdleSkipper(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
         self.surroundings = surroundings = PeerConditions(self.gate, self.timing.election_us - self.timing.promise_us)
         surroundings.promised_until_us = surroundings.assume_promise(
@@ -152,7 +152,7 @@ class Host:
             self._failed,
             self.announce,
             self._divided,
-            self._merged,
+            self._on_merged,
             self._keeps_logs,
             self.disk,
             self.cache_memory,
@@ -179,8 +179,8 @@ class Host:
     @property
     def live(self) -> list[Replica]:
         """The replicas, excluding those whose shard was merged into another shard on this node."""
-        ended = {shard for replica in self._replicas.values() for shard in replica.descriptor.absorbed}
-        return [replica for replica in self.replicas if replica.id not in ended]
+        absorbed = {shard for replica in self._replicas.values() for shard in replica.descriptor.absorbed}
+        return [replica for replica in self.replicas if replica.id not in absorbed]
 
     def find(self, shard: ShardId) -> Replica | None:
         """Return the local replica of a shard, or None."""
@@ -206,7 +206,7 @@ class Host:
             raise
 
     def _open(self, shards: list[ShardDescriptor]) -> None:
-        self._warn_of_files(len(self._replicas) + len(shards))  # warn first: opening may exceed the limit
+        self._warn_of_file_limit(len(self._replicas) + len(shards))  # warn first: opening may exceed the limit
         for descriptor in shards:
             files, lone = self._files_of(descriptor), descriptor.voters == (self.node,)
             try:
@@ -220,14 +220,14 @@ class Host:
             self._look_whether_kept(replica)
 
     def _put(self, replica: Replica) -> None:
-        self._replicas[replica.id], self._ticked = replica, None
+        self._replicas[replica.id], self._awake = replica, None
 
     @property
     def shard_room(self) -> int | None:
         """How many more replicas the open-file limit allows, or None if there is no limit."""
         return None if self.file_budget is None else max(0, self.file_budget.shards - len(self._replicas))
 
-    def _warn_of_files(self, shards: int) -> None:
+    def _warn_of_file_limit(self, shards: int) -> None:
         if self.file_budget is not None:
             before, self._file_pressure = self._file_pressure, self.file_budget.pressure(shards)
             if self._file_pressure > before:
@@ -287,13 +287,13 @@ class Host:
             if not replica.group.only_copy:
                 raise
             opened = await self.blocking.run(self._salvager(descriptor, files))
-        again = self._over(descriptor, files, lambda: opened)
-        self._put(again)
-        self._look_whether_kept(again)
-        again.start()
-        self.announce(again)
+        reopened = self._over(descriptor, files, lambda: opened)
+        self._put(reopened)
+        self._look_whether_kept(reopened)
+        reopened.start()
+        self.announce(reopened)
 
-    def _give_up(self, replica: Replica, damage: DamageError) -> None:
+    def _mark_corrupt(self, replica: Replica, damage: DamageError) -> None:
         """Mark a stopped replica as permanently corrupt, so that the controller replaces it."""
         replica.group.failure = damage
         self.announce(replica)
@@ -303,7 +303,7 @@ class Host:
         replica = self._replicas.pop(shard, None)
         if replica is not None:
             replica.group.rouse()
-            self._ticked = None
+            self._awake = None
             self._dropping.add(replica)
             try:
                 await replica.close()
@@ -328,7 +328,7 @@ class Host:
 
     def unwritten_bytes(self) -> int:
         """Return the number of bytes that the replicas have accepted but not yet written to disk."""
-        if not self._unwritten_lull.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
+        if not self._unwritten_skipper.skips(self._clock.monotonic_ns() / 1e9, self.slumber):
             self._unwritten = sum(one.machine.unwritten_bytes for one in self.replicas if one.id != META_SHARD)
         meta = self.find_meta()
         return self._unwritten + (0 if meta is None else meta.machine.unwritten_bytes)
@@ -354,7 +354,7 @@ class Host:
 
     def pause(self, period: float) -> float:
         """Return how long periodic work should sleep. Idle nodes align their wake-ups to multiples of `period`."""
-        return period if self.stillness is None else in_step(self._clock.wall_us(), period)
+        return period if self.stillness is None else aligned_delay(self._clock.wall_us(), period)
 
     def damaged(self) -> dict[ShardId, DamageError]:
         """Return the shards whose local replicas are corrupt, whether or not they are running. Each is logged once.
@@ -387,11 +387,11 @@ class Host:
         """Unregister a listener."""
         self._listeners.remove(listener)
 
-    def _merged(self, replica: Replica) -> None:
+    def _on_merged(self, replica: Replica) -> None:
         self.counters.merges += 1
-        self._reshaped(replica)
+        self._notify_reshaped(replica)
 
-    def _reshaped(self, replica: Replica) -> None:
+    def _notify_reshaped(self, replica: Replica) -> None:
         for listener in list(self.reshape_listeners):
             listener(replica)
         self.announce(replica)
@@ -411,13 +411,13 @@ class Host:
                 return  # the child has since been removed from this node
             child = Replica(shard, forked[0], self._with, forked[1:])
             self._put(child)
-            self._warn_of_files(len(self._replicas))
+            self._warn_of_file_limit(len(self._replicas))
             parent.machine.cache.share_with(child.machine.cache)
             child.start(inherits_us)
             low, high = parent.descriptor.span, shard.span
-            parent.compactions.want(mvcc.everything_of(high.start, high.end))
-            child.compactions.want(mvcc.everything_of(low.start, low.end))
-        self._reshaped(child)
+            parent.compactions.want(mvcc.all_spans_of(high.start, high.end))
+            child.compactions.want(mvcc.all_spans_of(low.start, low.end))
+        self._notify_reshaped(child)
 
     def _keeps_logs(self) -> bool:
         return any(one.group.commit_index <= FIRST for one in self._replicas.values() if one.descriptor.epoch > 1)
@@ -431,11 +431,11 @@ class Host:
         """Notify the listeners that a replica has changed."""
         for listener in list(self._listeners):
             listener(replica)
-        self._heard.send()
+        self._activity.send()
 
     async def heard(self) -> None:
         """Wait until Raft messages arrive or a local replica changes."""
-        await self._heard.wait()
+        await self._activity.wait()
 
     @property
     def replaying(self) -> bool:
@@ -466,35 +466,35 @@ class Host:
 
     def awake(self) -> list[Replica]:
         """Return the replicas that are not asleep."""
-        if self._ticked is None or self._ticked_at != self.sleep.changes:
-            self._ticked = [replica for replica in self._replicas.values() if not replica.group.asleep]
-            self._ticked_at = self.sleep.changes
-        return self._ticked
+        if self._awake is None or self._awake_version != self.sleep.changes:
+            self._awake = [replica for replica in self._replicas.values() if not replica.group.asleep]
+            self._awake_version = self.sleep.changes
+        return self._awake
 
     def take_longest_sync_ns(self) -> int:
         """Return the longest log sync since the last call, including syncs that are still running."""
         longest_ns, self.counters.longest_sync_ns, now_ns = self.counters.longest_sync_ns, 0, self._clock.monotonic_ns()
         return max([longest_ns, *(replica.sync_overdue_ns(now_ns) for replica in self.awake())])
 
-    def look_after_replicas(self) -> None:
+    def maintain_replicas(self) -> None:
         """Release pinned snapshots that are no longer being fetched, and check for corruption."""
-        if not self._replicas_lull.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
+        if not self._upkeep_skipper.skips(self._clock.monotonic_ns() / 1e9, None if self._told else self.stillness):
             for replica in list(self._replicas.values()):
                 replica.group.expire_pins()
-            self._look_for_damage()
+            self._check_for_damage()
 
     @property
     def has_found_damage(self) -> bool:
         """Whether the last check of the replicas found corruption."""
         return bool(self._told)
 
-    def _look_for_damage(self) -> None:
+    def _check_for_damage(self) -> None:
         """Report corruption. If the local meta replica is corrupt, resign at once, since other repairs depend on it.
 
         The node resigns at most once per `RESIGN_SECONDS`, because all replicas of the meta shard may be corrupt.
         """
-        for what in self.repaired[self._repairs_told :]:
-            self._repairs_told += 1
+        for what in self.repaired[self._repairs_reported :]:
+            self._repairs_reported += 1
             for logger in (log, error_log):
                 logger.error("%s", what)
         now = self._clock.monotonic_ns() / 1e9
@@ -508,7 +508,7 @@ class Host:
 
     def at_rest(self) -> bool:
         """Return whether the node has had no writes and no lease checks for reads recently."""
-        return self._rest.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
+        return self._idle_detector.seen(self._clock.monotonic_ns(), self.counters.entries, self.leases_asked)
 
     def _on_lost(self, node: NodeId) -> None:
         self.sleep.lose(node)
@@ -534,7 +534,7 @@ class Host:
                 except Exception as error:
                     log.exception("shard %d: could not process a message from node %d", shard, sender)
                     replica.fail(error)  # stop only this replica, and keep the connection
-        self._heard.send()
+        self._activity.send()
 
     def resign_where_damaged(self) -> None:
         """Give up the leadership of shards whose local files are corrupt."""

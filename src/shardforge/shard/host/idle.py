@@ -8,19 +8,19 @@ PURE.
 
 from __future__ import annotations
 
-LULL_SECONDS = 30.0
+SKIP_SECONDS_MAX = 30.0
 """The default for the longest time that an `IdleSkipper` lets pass between two rounds."""
 EARLY_SHARE = 0.05
 """A timer may fire early by this fraction of its period."""
 
 
-def in_step(wall_us: int, period: float) -> float:
+def aligned_delay(wall_us: int, period: float) -> float:
     """Return the seconds until the wall clock reaches the next multiple of `period`.
 
     CPU caches are cold after a wake-up, so idle nodes run all their periodic work at the same instants.
     """
-    left = period - wall_us / 1e6 % period
-    return left if left > EARLY_SHARE * period else left + period
+    remaining = period - wall_us / 1e6 % period
+    return remaining if remaining > EARLY_SHARE * period else remaining + period
 
 
 class IdleDetector:
@@ -43,7 +43,7 @@ class IdleDetector:
 class IdleSkipper:
     """Lets periodic work skip rounds while the state that it depends on is unchanged, for up to `longest_seconds`."""
 
-    def __init__(self, after_seconds: float = 0.0, longest_seconds: float = LULL_SECONDS) -> None:
+    def __init__(self, after_seconds: float = 0.0, longest_seconds: float = SKIP_SECONDS_MAX) -> None:
         """No round is skipped within `after_seconds` of a change."""
         self._after_seconds = after_seconds
         self._longest_seconds = longest_seconds

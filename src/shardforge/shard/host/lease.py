@@ -25,7 +25,7 @@ class Lease:
         self._replica = replica
         self._now_ns = clock.monotonic_ns
         self._until_us = 0
-        self._endless = False
+        self._never_expires = False
         self._watcher: Callable[[int], None] | None = None
 
     def watch(self, watcher: Callable[[int], None] | None) -> None:
@@ -39,7 +39,7 @@ class Lease:
 
     def drop(self) -> None:
         """Invalidate the cached expiry time, so that the next `held` recomputes it."""
-        self._until_us, self._endless = 0, False
+        self._until_us, self._never_expires = 0, False
         self._tell()
 
     def held(self, upkeep: bool = False) -> bool:
@@ -47,7 +47,7 @@ class Lease:
 
         Background work passes `upkeep`, so that its check does not count as activity on an otherwise idle node.
         """
-        if self._endless:
+        if self._never_expires:
             return True
         now_us = self._now_ns() // 1000
         if now_us >= self._until_us:
@@ -55,6 +55,6 @@ class Lease:
                 self._host.leases_asked += 1
                 self._host.sleep.catch_up()
             self._until_us = self._replica.lease_until_us(now_us)
-            self._endless = self._until_us == FOREVER_US
+            self._never_expires = self._until_us == FOREVER_US
             self._tell()
         return now_us < self._until_us

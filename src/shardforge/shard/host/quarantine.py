@@ -38,7 +38,7 @@ def quarantine(host: Host, replica: Replica, reason: str) -> None:
         return
     for logger in (log, error_log):
         logger.error("shard %d is quarantined: %s", replica.id, reason)
-    replica.files.put_in_quarantine(reason)
+    replica.files.set_quarantine(reason)
     _announce(host, replica)
 
 

@@ -61,7 +61,7 @@ class Scrub:
                 log.debug("the scrub of shard %d did not finish: %s", replica.id, error)
 
     async def _read(self, replica: Replica) -> None:
-        pace = self._pace()  # computed once, because it sums the sizes of all replicas
+        pace = self._bytes_per_second()  # computed once, because it sums the sizes of all replicas
         for check in replica.machine.checks():
             more = True
             while more and replica.failure is None and replica.damage is None:
@@ -69,5 +69,5 @@ class Scrub:
                 self.bytes += size
                 await self._clock.sleep(min(PAUSE_SECONDS_MAX, size / pace))
 
-    def _pace(self) -> float:
+    def _bytes_per_second(self) -> float:
         return self._rate or max(1.0, sum(replica.machine.size_bytes for replica in self._replicas()) / WEEK_SECONDS)

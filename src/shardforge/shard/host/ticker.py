@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from shardforge.shard.host.host import Host
 
 EXPIRY_TICKS = 40
-HEARTBEATS_AT_ONCE = 2
+IDLE_HEARTBEAT_BATCH = 2
 """An idle node wakes only once per this many heartbeat intervals, and then runs all their ticks together.
 
 A node is idle if it leads no shard that was used recently. Wake-ups are the main cost of an idle node. The election
 timeout is many heartbeats longer, and leases remain valid.
 """
-PATIENCE_MAX = 2.0
+TIMEOUT_STRETCH_MAX = 2.0
 """The maximum factor by which followers' election timeouts are stretched when the event loop often runs late."""
 LATE_MS = 5.0
 """A timer that fires later than this indicates an event loop stall, rather than just the clock's resolution."""
@@ -44,9 +44,9 @@ class Ticker:
         self._clock = clock
         self._sleep = host.sleep
         self._timing = host.timing
-        self._owed = 0.0
+        self._follower_tick_fraction = 0.0
         """The fraction of a tick that the followers have not received yet."""
-        self._ticks = self._beaten = 0
+        self._ticks = self._last_heartbeat_tick = 0
         self._due = 1, 0.0
         """The number of ticks in the next round, and how late that round is in milliseconds."""
 
@@ -76,23 +76,23 @@ class Ticker:
         (steps, late_ms), self._due = self._due, (1, 0.0)  # a retried round must not run the same ticks again
         for _ in range(steps):
             self.lag_ms = max(late_ms, self.lag_ms * 0.995)
-            patience = min(PATIENCE_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
-            self._owed += 1 / patience
-            followers_too = self._owed >= 1
-            self._owed -= followers_too
+            stretch = min(TIMEOUT_STRETCH_MAX, 1 + self.lag_ms / self._timing.tick_ms / 4)
+            self._follower_tick_fraction += 1 / stretch
+            ticks_followers = self._follower_tick_fraction >= 1
+            self._follower_tick_fraction -= ticks_followers
             self._sleep.tick_leaders()
-            if followers_too:
+            if ticks_followers:
                 self._sleep.tick_followers()
             for replica in self._host.awake():
-                if followers_too or replica.led_term:
+                if ticks_followers or replica.led_term:
                     self._tick_one(replica)
             self._ticks += 1
             if self._ticks % EXPIRY_TICKS == 0:
-                self._host.look_after_replicas()
-        if self._ticks - self._beaten >= self._timing.heartbeat_ticks:
-            self._beaten = self._ticks
-            still = self._timing.may_skip_heartbeats and self._host.stillness is not None
-            self._sleep.beat([one.group for one in self._host.awake()], still=still)
+                self._host.maintain_replicas()
+        if self._ticks - self._last_heartbeat_tick >= self._timing.heartbeat_ticks:
+            self._last_heartbeat_tick = self._ticks
+            is_idle = self._timing.may_skip_heartbeats and self._host.stillness is not None
+            self._sleep.beat([one.group for one in self._host.awake()], still=is_idle)
 
     @staticmethod
     def _tick_one(replica: Replica) -> None:
@@ -112,8 +112,8 @@ class Ticker:
         if self._sleep.hurries or (not calm and any(group.lead is None or group.hurries for group in groups)):
             return 1
         leading = bool(self._sleep.led_since_us) or any(group.lead == self._host.node for group in groups)
-        at_once = 1 if leading and not self._host.at_rest() else HEARTBEATS_AT_ONCE
-        return self._timing.heartbeat_ticks * at_once
+        heartbeats = 1 if leading and not self._host.at_rest() else IDLE_HEARTBEAT_BATCH
+        return self._timing.heartbeat_ticks * heartbeats
 
     def _late_ms(self, before_ns: int, seconds: float) -> float:
         """Return how many milliseconds late a sleep of `seconds` that started at `before_ns` has ended."""

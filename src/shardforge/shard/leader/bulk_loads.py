@@ -31,9 +31,9 @@ from shardforge.shard.calls.locks import Granted
 from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.leader.endings import STEP
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
-from shardforge.shard.leader.pauses import POLL_SECONDS, load_admitted
+from shardforge.shard.leader.pauses import POLL_SECONDS, wait_for_load_admission
 from shardforge.shard.leader.recovery import add_in_steps
-from shardforge.shard.locks.key_spans import PLACE_BYTES
+from shardforge.shard.locks.key_spans import INDEX_PREFIX_BYTES
 from shardforge.shard.locks.pending import Pending, PendingCommit
 from shardforge.shard.state.command import (
     Clear,
@@ -55,11 +55,11 @@ from shardforge.storage.rocksdb.waits import rate_at
 
 SAMPLED_VERSIONS: Final = 128
 """The number of versions sampled in a load's span to detect whether the load replaced any."""
-WAY_SECONDS: Final = 10.0
+CONFLICT_WAIT_SECONDS: Final = 10.0
 """How long a writer waits for another transaction's undecided commit. Only a commit that lost its locks is so slow."""
 
 
-def is_way_clear(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
+def are_keys_free(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> bool:
     """Whether no other transaction can still commit the keys.
 
     With `resolved`, the keys must also be free of intents that are committed but not yet turned into versions.
@@ -73,11 +73,11 @@ def _commit_in_way(pending: Pending, txn: TxnId, keys: Sequence[bytes], resolved
 
 
 async def way_cleared(leader: Leader, holder: Holder, keys: Sequence[bytes], *, resolved: bool) -> None:
-    """Wait until `is_way_clear` is true. Raises 40001 on timeout."""
-    end = leader.now() + WAY_SECONDS
+    """Wait until `are_keys_free` is true. Raises 40001 on timeout."""
+    end = leader.now() + CONFLICT_WAIT_SECONDS
     while True:
         leader.check_holder(holder)
-        if is_way_clear(leader, holder, keys, resolved=resolved):
+        if are_keys_free(leader, holder, keys, resolved=resolved):
             return
         other = _commit_in_way(leader.pending, holder.txn, keys, resolved)
         if leader.now() > end and (other is None or not other.ending):
@@ -91,7 +91,7 @@ async def stream(leader: Leader, call: Stream) -> Granted:
     txn, keys = call.txn, [key for key, _ in call.writes]
     holder = leader.holder(txn)
     holder.step = max(holder.step, call.step)
-    await load_admitted(leader, txn)
+    await wait_for_load_admission(leader, txn)
     if holder.stream_step < call.step:  # a cancelled call may still be sending the fragments of a large value
         await leader.idle(txn)
     await way_cleared(leader, holder, [*keys, *call.loaded], resolved=True)
@@ -142,12 +142,12 @@ async def prewrite_large(leader: Leader, holder: Holder, call: Prewrite) -> Done
 
     If there are none, the pending commit only holds back the closed timestamp.
     """
-    await load_admitted(leader, holder.txn)
+    await wait_for_load_admission(leader, holder.txn)
     await leader.idle(holder.txn)
     leader.check_holder(holder)
-    known = leader.pending.commits.get(holder.txn)
-    if known is not None:
-        if known.ending:
+    existing = leader.pending.commits.get(holder.txn)
+    if existing is not None:
+        if existing.ending:
             raise lost_locks()
         return DONE
     leader.streams[holder.txn] = holder
@@ -176,7 +176,7 @@ def _large_commit(holder: Holder) -> PendingCommit:
     commit.spans = holder.written
     if holder.loaded is not None:
         commit.keys = Pile(chain(each(keys), each(holder.loaded)))
-        commit.places = {key[:PLACE_BYTES] for key in each(commit.keys)}
+        commit.places = {key[:INDEX_PREFIX_BYTES] for key in each(commit.keys)}
     commit.footprint()  # computed now, because later callers cannot yield
     return commit
 
@@ -209,27 +209,27 @@ async def undo_prewrite(leader: Leader, call: UndoPrewrite) -> Done:
 async def back_to_streaming(leader: Leader, holder: Holder, commit: PendingCommit) -> None:
     """Remove the pending commit of a transaction that has no timestamp yet, but keep its intents. May yield."""
     # A new leader knows the intents only through the pending commit.
-    found = commit.intents if holder.streamed is None else ()
+    intents = commit.intents if holder.streamed is None else ()
     holder.written = commit.spans
     streamed = holder.streamed = holder.streamed or KeyTable()
     leader.streams[holder.txn] = holder
     for start in range(0, len(commit.keys), STEP):
-        streamed.set_all([key for key in found[start : start + STEP] if key not in commit.files], True)
+        streamed.set_all([key for key in intents[start : start + STEP] if key not in commit.files], True)
         leader.pending.release(commit, commit.keys[start : start + STEP])
         await yield_now()
     leader.pending.close(commit)
 
 
-def _present_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, int]:
+def _sample_versions(leader: Leader, command: Ingest | Commit) -> dict[bytes, int]:
     """Sample the timestamps of keys that a load may overwrite: the first keys in its span, and its last key."""
-    ends = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes]
-    if not ends:
+    bounds = [command.first, command.last] if isinstance(command, Ingest) else [key for key, _ in command.writes]
+    if not bounds:
         return {}
-    found = neighbours.first_times(leader.engine, ends[0], ends[-1] + b"\x00", SAMPLED_VERSIONS)
-    return found | neighbours.first_times(leader.engine, ends[-1], ends[-1] + b"\x00", 1)
+    found = neighbours.first_times(leader.engine, bounds[0], bounds[-1] + b"\x00", SAMPLED_VERSIONS)
+    return found | neighbours.first_times(leader.engine, bounds[-1], bounds[-1] + b"\x00", 1)
 
 
-async def _note_repetition(leader: Leader, command: Ingest | Commit, before: dict[bytes, int]) -> None:
+async def _note_overwrites(leader: Leader, command: Ingest | Commit, before: dict[bytes, int]) -> None:
     """Schedule garbage collection if a load overwrote existing keys, as when it is retried after a leader change.
 
     Other loads overwrite nothing, even if their keys interleave with older ones, as the sorted runs of an index do. The
@@ -260,7 +260,7 @@ async def order(leader: Leader, call: Order) -> Done:
             while commits := leader.pending.visible_in(start, end, INFINITY):
                 await leader.wait_for(commits[0])
     leader.check()
-    present = _present_versions(leader, command) if isinstance(command, Ingest | Commit) else {}
+    present = _sample_versions(leader, command) if isinstance(command, Ingest | Commit) else {}
     holder = leader.holders.get(call.txn) or Holder(call.txn)
     if call.txn:
         commit = leader.pending.commits.get(call.txn)
@@ -283,7 +283,7 @@ async def order(leader: Leader, call: Order) -> Done:
             holder.linked = ()
         raise
     if present:
-        await _note_repetition(leader, command, present)
+        await _note_overwrites(leader, command, present)
     if isinstance(command, Piece):  # throttle only the load for compactions, not the shard's other writers
         await unpatched.sleep(len(command.data) / rate_at(leader.machine.figure("level0_files")))
     return DONE

@@ -75,24 +75,24 @@ async def _reader(leader: Leader, after: Timestamp, until: Timestamp) -> ChangeR
     async with leader.reading_notes:
         leader.check()
         readers, notes = leader.change_readers, leader.machine.notes
-        question = after, until, leader.closed_below(until)  # after a merge, the caller may have closed only one half
-        if question not in readers:
-            if notes.lacks_floor():  # the data was written by an earlier release
+        cache_key = after, until, leader.closed_below(until)  # after a merge, the caller may have closed only one half
+        if cache_key not in readers:
+            if notes.is_floor_unknown():  # the data was written by an earlier release
                 notes.bound(await leader.oracle.next() + _RESERVED_US)
             if len(readers) >= READERS_MAX:
                 del readers[next(iter(readers))]
-            readers[question] = await run_preemptible(ChangeReader, leader.engine, notes, after)
+            readers[cache_key] = await run_preemptible(ChangeReader, leader.engine, notes, after)
             leader.check()
-            _ = leader.tasks.spawn(_forget(leader, question))
-        return readers[question]
+            _ = leader.tasks.spawn(_forget(leader, cache_key))
+        return readers[cache_key]
 
 
-async def _forget(leader: Leader, question: tuple[int, ...]) -> None:
+async def _forget(leader: Leader, cache_key: tuple[int, ...]) -> None:
     readers, uses = leader.change_readers, -1
-    while question in readers and readers[question].uses != uses:
-        uses = readers[question].uses
+    while cache_key in readers and readers[cache_key].uses != uses:
+        uses = readers[cache_key].uses
         await leader.clock.sleep(READER_SECONDS)
-    readers.pop(question, None)
+    readers.pop(cache_key, None)
 
 
 async def ask_mark(leader: Leader, call: AskMark) -> Marked:
@@ -108,12 +108,12 @@ async def check_mark(leader: Leader, call: CheckMark) -> Done:
     if not terms.has_passed(leader.engine, leader.machine.state, call.mark):
         raise too_old()
     # A purge leaves no tombstones, and a standby or a restore may reuse the same keys.
-    if call.timestamp < leader.machine.gc_threshold and not await run_preemptible(_has_outlived_purges, leader, call):
+    if call.timestamp < leader.machine.gc_threshold and not await run_preemptible(_has_older_version, leader, call):
         raise too_old()
     return DONE
 
 
-def _has_outlived_purges(leader: Leader, call: CheckMark) -> bool:
+def _has_older_version(leader: Leader, call: CheckMark) -> bool:
     """Whether a version from before the timestamp exists, which proves that the spans were not purged. May yield."""
     for start, end in call.spans:
         leader.check()

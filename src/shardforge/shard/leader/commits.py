@@ -34,7 +34,7 @@ from shardforge.shard.calls.messages import DONE, Answer, Done, Handled, TxnCall
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.local_access import LocalDecision
 from shardforge.shard.leader.allocation import Writer
-from shardforge.shard.leader.bulk_loads import is_way_clear, prewrite_large, way_cleared
+from shardforge.shard.leader.bulk_loads import are_keys_free, prewrite_large, way_cleared
 from shardforge.shard.leader.endings import announce
 from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.validation import check_locks, check_reads, try_check_reads
@@ -86,7 +86,7 @@ class _CommitCall[A: Answer](Writer):
         keys = [key for key, _ in writes]
         self._check_still_valid()
         may_conflict = bool(leader.streams) or pending.has_any(keys)
-        if holder.busy or (may_conflict and not is_way_clear(leader, holder, keys, resolved=False)):
+        if holder.busy or (may_conflict and not are_keys_free(leader, holder, keys, resolved=False)):
             self._in_task(partial(self._retry_when_clear, keys))
             return None
         leader.load.count_commit(keys, holder.locks)
@@ -217,8 +217,8 @@ def decide(leader: Leader, call: OnePhaseCommit | Decide) -> Handled[Decided]:
 
 
 async def _decide_unless_decided(leader: Leader, call: OnePhaseCommit | Decide) -> Decided:
-    known = await _recorded_decision(leader, call.txn, call.anchor)
-    return known or await Decision(leader, call).join_turn().wait()
+    recorded = await _recorded_decision(leader, call.txn, call.anchor)
+    return recorded or await Decision(leader, call).join_turn().wait()
 
 
 class Decision(_CommitCall[Decided]):
@@ -328,10 +328,10 @@ class Decision(_CommitCall[Decided]):
 
     async def _answer_by_record(self, outcome: Outcome) -> None:
         """Respond after the commit record was not applied. If another record was written first, that record decides."""
-        known = await _recorded_decision(self.leader, self._holder.txn, self._call.anchor)
-        if known is None:
+        recorded = await _recorded_decision(self.leader, self._holder.txn, self._call.anchor)
+        if recorded is None:
             raise self.leader.failure(outcome)
-        self._answer.settle(known)
+        self._answer.settle(recorded)
 
 
 async def _recorded_decision(leader: Leader, txn: TxnId, anchor: bytes) -> Decided | None:

@@ -33,7 +33,7 @@ class DirtWatch:
         self._leader = leader
         self._older_until = Timestamp(0)
         self._older_is_wide = True
-        self._aged_us = now_us
+        self._last_age_us = now_us
         self._applied = 0
         self._ordered = False
 
@@ -59,17 +59,17 @@ class DirtWatch:
             return False
         if not (dirt.is_wide or (self._older_is_wide and dirt.older)):
             return False
-        return is_idle or not dirt.number or now_us - self._aged_us >= BUSY_US
+        return is_idle or not dirt.number or now_us - self._last_age_us >= BUSY_US
 
     def age(self, now_us: int) -> None:
         """Propose to drop the older generation and start a new one. The caller knows that the older one is clean."""
         leader, dirt = self._leader, self._leader.machine.dirt
-        self._ordered, self._aged_us = True, now_us
+        self._ordered, self._last_age_us = True, now_us
         leader.propose(Age(dirt.number), partial(self._aged, dirt.number, dirt.is_wide))
 
-    def _aged(self, follows: int, was_wide: bool, _outcome: Outcome) -> None:
+    def _aged(self, generation: int, was_wide: bool, _outcome: Outcome) -> None:
         self._ordered = False
         leader = self._leader
-        if leader.machine.dirt.number != follows:  # `outcome` is unreliable, because a repair may skip the entry
+        if leader.machine.dirt.number != generation:  # `outcome` is unreliable, because a repair may skip the entry
             pending = [commit.timestamp for commit in leader.pending.commits.values()]
             self._older_until, self._older_is_wide = max([leader.oracle.last, *pending]), was_wide

@@ -58,10 +58,10 @@ def finish(leader: Leader, call: Finish) -> Done | Coroutine[Any, Any, Done]:
 
 
 async def _finish(leader: Leader, call: Finish, verdict: Verdict) -> Done:
-    stood = leader.stands(call.txn, call.lock_epoch)
+    had_locks = leader.stands(call.txn, call.lock_epoch)
     await asyncio.wait({leader.tasks.spawn(finish_slowly(leader, call.txn, verdict, ahead=call.ahead))})
     leader.check()
-    if not stood:
+    if not had_locks:
         raise lost_locks()
     return DONE
 
@@ -164,13 +164,13 @@ def list_pending(leader: Leader, _call: ListPending) -> PendingTxns:
 
 def forget_records(leader: Leader, call: ForgetRecords) -> Done:
     """Propose the removal of commit records with the next entry, without waiting. Leftovers are cleaned up later."""
-    done = partial(_forgotten, leader)
+    done = partial(_on_forget_outcome, leader)
     for txn, anchor in call.records:
         leader.defer(Forget(txn, anchor), done)
     return DONE
 
 
-def _forgotten(leader: Leader, outcome: Outcome) -> None:
+def _on_forget_outcome(leader: Leader, outcome: Outcome) -> None:
     if outcome is not Outcome.APPLIED:
         leader.has_strays = True
 

@@ -42,14 +42,14 @@ class Fragments:
     def __init__(self, log: Log, command: Writing, serial: int, done: Done, stored: Callable[[], None] | None) -> None:
         """`serial` distinguishes the commands of one transaction. `done` and `stored` are the command's callbacks."""
         writes = list(command.writes)
-        place = max(range(len(writes)), key=lambda at: len(writes[at][1] or b""))
-        key, value = writes[place]
-        writes[place] = key, b""
+        largest = max(range(len(writes)), key=lambda at: len(writes[at][1] or b""))
+        key, value = writes[largest]
+        writes[largest] = key, b""
         self._log = log
         self._value = value or b""
         self._count = -(-len(self._value) // FRAGMENT_BYTES)
         name = command.txn.to_bytes(8, "big") + serial.to_bytes(8, "big")
-        self._last = Assemble(name, self._count, place, replace(command, writes=writes))
+        self._last = Assemble(name, self._count, largest, replace(command, writes=writes))
         self._target = b"" if isinstance(command, Prepare) else mvcc.version_key(key, command.timestamp)
         self._done = done
         self._stored = stored
@@ -59,14 +59,14 @@ class Fragments:
     def begin(self) -> None:
         """Propose the first fragments."""
         for _ in range(UNDER_WAY):
-            self._order_next()
+            self._propose_next()
 
-    def _order_next(self) -> None:
+    def _propose_next(self) -> None:
         if self._sent < self._count and not self._failed:
-            number, last = self._sent, self._last
+            number, assemble = self._sent, self._last
             self._sent += 1
             data = self._value[number * FRAGMENT_BYTES : (number + 1) * FRAGMENT_BYTES]
-            self._log.propose(Fragment(last.command.term, last.name, number, data, self._target), self._ordered)
+            self._log.propose(Fragment(assemble.command.term, assemble.name, number, data, self._target), self._ordered)
 
     def _ordered(self, outcome: Outcome) -> None:
         if self._failed:
@@ -82,4 +82,4 @@ class Fragments:
         if self._applied == self._count:
             self._log.propose(self._last, self._done, self._stored)
         else:
-            self._order_next()
+            self._propose_next()

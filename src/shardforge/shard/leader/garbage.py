@@ -67,7 +67,7 @@ ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
 """The limit on the entries of all queues together (about 100 MB). Beyond it, a sweep replaces the longest queue."""
 STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
 """Beyond this many stepping stones, the oldest ones are collected early."""
-FOLLOWERS_US = 5_000_000
+LOW_SPACE_RETENTION_US = 5_000_000
 """The retention on a nearly full disk. Other nodes read the last few seconds at closed timestamps."""
 SORTED_A_TURN = limits.declare(__name__, "SORTED_A_TURN", 4000, small=5)
 RIPE_MAX = limits.declare(__name__, "RIPE_MAX", 8000, small=12)
@@ -145,7 +145,7 @@ class GarbageCollector:
         self._keys_taken = 0
         self._stones: deque[tuple[Timestamp, Superseded]] = deque()
         """The stepping stones, each with the timestamp until which it is deferred."""
-        self._needless_stones = 0
+        self._unneeded_stones = 0
         """The number of stones at the front of `_stones` that are no longer needed."""
         self._unswept: dict[ShardId, Timestamp] = {}
         """Shards that may have unqueued garbage, from before their tenure or up to the given timestamp."""
@@ -156,7 +156,7 @@ class GarbageCollector:
         """
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep left stepping stones, with a monotonic-clock deadline for removing them."""
-        self._announced_us = retention_us
+        self._logged_retention_us = retention_us
         """The retention that was last logged."""
         self._sweeping: set[Leader] = set()
         self._watches: dict[ShardId, DirtWatch] = {}
@@ -168,7 +168,7 @@ class GarbageCollector:
         self._idle_since_us = 0
         """When `_last` was first observed as the last timestamp."""
         self._ticked_us = clock.monotonic_ns() // 1000
-        self._swept_with = False, Timestamp(0)
+        self._last_pass_state = False, Timestamp(0)
         """Whether a disk was nearly full, and the value of `deletions_since`, at the last pass over all shards."""
         self._seconds_to_pass = SWEEP_DELAY_SECONDS
 
@@ -203,7 +203,7 @@ class GarbageCollector:
     @property
     def kept_us(self) -> int:
         """The current retention period for old versions."""
-        return min(self._retention_us, FOLLOWERS_US) if self._lacks_space() else self._retention_us
+        return min(self._retention_us, LOW_SPACE_RETENTION_US) if self._lacks_space() else self._retention_us
 
     def _lacks_space(self) -> bool:
         return self._oracle.horizon.lacks_space or self._lacks_space_here()
@@ -220,8 +220,8 @@ class GarbageCollector:
 
     def collect(self) -> int:
         """Propose one command per shard to remove ripe garbage. Return the number of engine keys to be removed."""
-        self._lift_stones()
-        self._sort_some()
+        self._requeue_stones()
+        self._route_entries()
         self._bound_queues()
         total = 0
         horizon = self.horizon()
@@ -247,7 +247,7 @@ class GarbageCollector:
     def _bound_queues(self) -> None:
         """Drop the longest queues and schedule sweeps instead, so that heavy writes cannot exhaust memory."""
         while _are_too_long([len(leader.garbage) for leader in self._led.values()]):
-            leader = max(self._led.values(), key=_queued)
+            leader = max(self._led.values(), key=_queue_length)
             leader.note_unqueued(self._oracle.last)
             free_tree_later(leader.garbage)
             leader.garbage = deque()
@@ -272,17 +272,17 @@ class GarbageCollector:
                 return True
         return any(entry.since <= until and entry.key in span for _, entry in self._stones)
 
-    def _lift_stones(self) -> None:
-        stones, lifted = self._stones, deque[Superseded]()
+    def _requeue_stones(self) -> None:
+        stones, requeued = self._stones, deque[Superseded]()
         now = INFINITY if self._lacks_space() else self._oracle.last
-        self._needless_stones = max(self._needless_stones, len(stones) - STONES_MAX)
-        while stones and (self._needless_stones or stones[0][0] <= now) and len(lifted) < KEYS_PER_COMMAND:
-            self._needless_stones = max(0, self._needless_stones - 1)
-            lifted.append(stones.popleft()[1])
-        if lifted:
-            self._unsorted.append(lifted)
+        self._unneeded_stones = max(self._unneeded_stones, len(stones) - STONES_MAX)
+        while stones and (self._unneeded_stones or stones[0][0] <= now) and len(requeued) < KEYS_PER_COMMAND:
+            self._unneeded_stones = max(0, self._unneeded_stones - 1)
+            requeued.append(stones.popleft()[1])
+        if requeued:
+            self._unsorted.append(requeued)
 
-    def _sort_some(self) -> None:
+    def _route_entries(self) -> None:
         """Move some entries from `_unsorted` to the front of their shards' queues, whose entries are mostly newer."""
         leaders = sorted(self._led.values(), key=lambda one: one.descriptor.span) if self._unsorted else []
         starts = [leader.descriptor.span.start for leader in leaders]
@@ -292,9 +292,9 @@ class GarbageCollector:
             if not self._unsorted:
                 return
             entry = self._unsorted[-1].pop()
-            place = bisect_right(starts, entry.key) - 1
-            if place >= 0 and entry.key < leaders[place].descriptor.span.end:
-                leaders[place].garbage.appendleft(entry)
+            index = bisect_right(starts, entry.key) - 1
+            if index >= 0 and entry.key < leaders[index].descriptor.span.end:
+                leaders[index].garbage.appendleft(entry)
 
     def _take(self, leader: Leader, ripe: list[Superseded], horizon: Timestamp) -> list[bytes]:
         """Pop the next ripe entries, and return the sorted engine keys of their garbage."""
@@ -332,22 +332,22 @@ class GarbageCollector:
         if self._now_us() - self._ticked_us >= int(TICK_SECONDS * 1e6):
             self._ticked_us = self._now_us()
             self._tick()
-        self._announce_retention()
+        self._log_retention()
         self._age_dirt()
         while self.collect() or self._unsorted or self._has_ripe():
             await self._clock.sleep(PAUSE_SECONDS)
 
-    def _announce_retention(self) -> None:
+    def _log_retention(self) -> None:
         kept_us = self.kept_us
-        if kept_us < self._announced_us:
+        if kept_us < self._logged_retention_us:
             logger.warning(
                 "old row versions are kept for only %d s instead of %d s, because a disk is nearly full",
                 kept_us // 1_000_000,
                 self._retention_us // 1_000_000,
             )
-        elif kept_us > self._announced_us:
+        elif kept_us > self._logged_retention_us:
             logger.info("old row versions are kept for %d s again", kept_us // 1_000_000)
-        self._announced_us = kept_us
+        self._logged_retention_us = kept_us
 
     def _has_ripe(self) -> bool:
         """Whether `collect` has more ripe entries, even if its last ones produced no keys."""
@@ -360,13 +360,13 @@ class GarbageCollector:
             if leader.unqueued_until:
                 self._awaited.setdefault(shard, leader.unqueued_until)
         if self._stones and all(_is_compacted(one) for one in self._led.values()):
-            self._needless_stones = len(self._stones)
+            self._unneeded_stones = len(self._stones)
         if self._last != self._oracle.last:
             self._last, self._idle_since_us = self._oracle.last, self._now_us()
-        elif self._lacks_timestamp():
+        elif self._needs_new_timestamp():
             self._oracle.allocate(1, _ignore)
 
-    def _lacks_timestamp(self) -> bool:
+    def _needs_new_timestamp(self) -> bool:
         """Whether allocating a new timestamp would end the retention of some garbage.
 
         An allocation writes an entry to the meta shard, which wakes all idle nodes. The catalog's own garbage is not
@@ -376,9 +376,9 @@ class GarbageCollector:
         waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
         waiting += [leader.unqueued_until for leader in self._led.values() if leader.unqueued_until]
         kept_us, idle_us = self.kept_us, self._now_us() - self._idle_since_us
-        passed = self._oracle.ago(kept_us)
-        young = [timestamp for timestamp in waiting if timestamp > passed]
-        return len(young) > 0 and self._oracle.timeline.age_us(min(young), self._last) + idle_us > kept_us
+        cutoff = self._oracle.ago(kept_us)
+        retained = [timestamp for timestamp in waiting if timestamp > cutoff]
+        return len(retained) > 0 and self._oracle.timeline.age_us(min(retained), self._last) + idle_us > kept_us
 
     async def run_sweeps(self) -> None:
         """Sweep shards with known garbage, and each shard some time after its tenure began.
@@ -387,17 +387,17 @@ class GarbageCollector:
         """
         await self._sweep_known()
         self._seconds_to_pass -= TICK_SECONDS
-        lacks, since = self._lacks_space(), self._oracle.horizon.deletions_since
-        if self._seconds_to_pass > 0 and not lacks:
+        lacks_space, since = self._lacks_space(), self._oracle.horizon.deletions_since
+        if self._seconds_to_pass > 0 and not lacks_space:
             return
-        lacked, remembered = self._swept_with
-        if lacks and not lacked:  # versions that earlier sweeps retained may now be collectable
+        lacked_space, last_since = self._last_pass_state
+        if lacks_space and not lacked_space:  # versions that earlier sweeps retained may now be collectable
             self._unswept = dict.fromkeys(self._led, self._oracle.last)
         for shard, leader in list(self._led.items()):
-            if shard in self._unswept or since != remembered:
+            if shard in self._unswept or since != last_since:
                 await self._clean(leader, sweeps=shard in self._unswept)
                 await self._sweep_known()  # a pass over large shards takes hours
-        self._swept_with, self._seconds_to_pass = (lacks, since), SWEEP_DELAY_SECONDS
+        self._last_pass_state, self._seconds_to_pass = (lacks_space, since), SWEEP_DELAY_SECONDS
 
     async def _sweep_known(self) -> None:
         """Sweep the shards whose garbage is below the horizon, and those whose stepping stones are no longer needed."""
@@ -408,14 +408,14 @@ class GarbageCollector:
                 await self._clean(leader, sweeps=True)
 
     def _is_due(self, leader: Leader, horizon: Timestamp) -> bool:
-        shard, hurries = leader.replica.id, self._lacks_space()
-        awaited = self._awaited.get(shard, INFINITY)
-        if awaited <= horizon:
+        shard, is_urgent = leader.replica.id, self._lacks_space()
+        sweep_horizon = self._awaited.get(shard, INFINITY)
+        if sweep_horizon <= horizon:
             # An unresolved intent has not replaced any version yet.
-            return hurries or leader.closed_below(awaited) == awaited
+            return is_urgent or leader.closed_below(sweep_horizon) == sweep_horizon
         if shard not in self._with_stones:
             return False
-        return hurries or _is_compacted(leader) or self._with_stones[shard] <= self._now_us()
+        return is_urgent or _is_compacted(leader) or self._with_stones[shard] <= self._now_us()
 
     async def _clean(self, leader: Leader, *, sweeps: bool) -> None:
         if not leader.open or not self._oracle.horizon.oldest:
@@ -432,9 +432,9 @@ class GarbageCollector:
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         if leader.open and leader not in self._to_forget and leader.engine.first(start, end) is not None:
             self._to_forget.add(leader)
-            _ = leader.tasks.spawn(self._forget_in_turn(leader))  # it may take minutes, and frees little space
+            _ = leader.tasks.spawn(self._forget_under_lock(leader))  # it may take minutes, and frees little space
 
-    async def _forget_in_turn(self, leader: Leader) -> None:
+    async def _forget_under_lock(self, leader: Leader) -> None:
         await self._forgetting.acquire()
         self._to_forget.discard(leader)
         try:
@@ -450,7 +450,7 @@ class GarbageCollector:
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         while leader.open and (found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND))):
             horizon = self._oracle.horizon  # any protected timestamp not yet known here is above `oldest`
-            keys = mvcc.forgotten_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
+            keys = mvcc.expired_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
             if keys:
                 leader.defer(Collect(keys), _ignore)
             start = found[-1][0] + b"\x00"
@@ -466,7 +466,7 @@ class GarbageCollector:
 
     async def _sweep(self, leader: Leader) -> None:
         shard = leader.replica.id
-        whole_until = leader.closed_below(self.horizon())
+        swept_until = leader.closed_below(self.horizon())
         until = max(leader.tenure, leader.unqueued_until, self._unswept.get(shard, Timestamp(0)))
         leader.unqueued_until = Timestamp(0) if leader.closed_below(until) == until else until
         self._forget_sweeps(shard)
@@ -474,16 +474,16 @@ class GarbageCollector:
         sweep = Sweep(leader.replica, until, self._sweeps, SWEEP_PAIRS)
         while leader.open and not sweep.done:
             horizon = self.horizon()
-            whole_until = min(whole_until, horizon)
+            swept_until = min(swept_until, horizon)
             removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
             self.collected += removed
             leader.note_unqueued(sweep.retained)
             if not sweep.done:
-                await self._clock.sleep(PAUSE_SECONDS if sweep.is_much(removed) else SWEEP_PAUSE_SECONDS)
+                await self._clock.sleep(PAUSE_SECONDS if sweep.needs_stones(removed) else SWEEP_PAUSE_SECONDS)
         if leader.open and sweep.left_stones:
             self._with_stones[shard] = self._now_us() + STONES_US
         elif leader.open:
-            self._watches[shard].swept = whole_until
+            self._watches[shard].swept = swept_until
 
 
 def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:
@@ -500,7 +500,7 @@ def _are_too_long(lengths: list[int]) -> bool:
     return sum(lengths) > ENTRIES_MAX or sum([max(0, length - QUEUE_MAX) for length in lengths]) > OVERDUE_MAX
 
 
-def _queued(leader: Leader) -> int:
+def _queue_length(leader: Leader) -> int:
     return len(leader.garbage)
 
 

@@ -30,7 +30,7 @@ from shardforge.shard.transport.wire import CALLS, METHOD, MOVED, WORKING, Envel
 
 PATIENCE_TICKS: Final = 4
 """The number of ticks after which the caller gets `Working`."""
-KEPT_TICKS: Final = 60
+RETAIN_TICKS: Final = 60
 """The number of ticks for which a response is kept if the caller does not fetch it."""
 UNKNOWN: Final = b""
 """The response to a poll for an unknown call number. The caller then resends the call."""
@@ -63,7 +63,7 @@ class _Running:
 
     def tell(self, outcome: bytes | DatabaseError) -> bool:
         """Send `outcome` to the waiting requests. Return False if none received it."""
-        told = (self.framed and self.inbox.try_answer(self.sender, self.number, outcome)) or bool(self.waiters)
+        delivered = (self.framed and self.inbox.try_answer(self.sender, self.number, outcome)) or bool(self.waiters)
         self.framed = False
         while self.waiters:
             waiter = self.waiters.pop()
@@ -71,7 +71,7 @@ class _Running:
                 settle(waiter, outcome)
             elif not waiter.done():
                 waiter.set_exception(outcome)
-        return told
+        return delivered
 
 
 class Inbox:
@@ -87,15 +87,15 @@ class Inbox:
     def _on_calls(self, sender: NodeId, envelopes: Sequence[Envelope]) -> None:
         for envelope in envelopes:
             try:
-                found = self._begin(sender, envelope)
+                result = self._begin(sender, envelope)
             except Exception:  # must not affect the other calls in the frame
                 log.exception("a call from node %d failed with an internal error", sender)
-                found = internal_error()
-            if isinstance(found, _Running):
-                found.framed = True
-                found.deliver()
-            elif not self.try_answer(sender, envelope[2], found):
-                _Running(self, sender, envelope[2]).outcome = found
+                result = internal_error()
+            if isinstance(result, _Running):
+                result.framed = True
+                result.deliver()
+            elif not self.try_answer(sender, envelope[2], result):
+                _Running(self, sender, envelope[2]).outcome = result
 
     def try_answer(self, sender: NodeId, number: int, outcome: bytes | DatabaseError) -> bool:
         """Respond in a frame. Return False if the outcome must instead be kept until the caller fetches it."""
@@ -103,14 +103,14 @@ class Inbox:
         return self._peers.try_answer(sender, number, answer)
 
     def _on_call(self, sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
-        found = self._begin(sender, decode(body, CALLS))
-        if isinstance(found, bytes):
-            return found
-        if not isinstance(found, _Running):
-            raise found
+        result = self._begin(sender, decode(body, CALLS))
+        if isinstance(result, bytes):
+            return result
+        if not isinstance(result, _Running):
+            raise result
         waiter: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        found.waiters.append(waiter)
-        found.deliver()
+        result.waiters.append(waiter)
+        result.deliver()
         return waiter
 
     def _begin(self, sender: NodeId, envelope: Envelope) -> bytes | DatabaseError | _Running:
@@ -140,7 +140,7 @@ class Inbox:
             running.ticks += 1
             if running.ticks >= PATIENCE_TICKS:
                 running.tell(WORKING)
-            if running.ticks > KEPT_TICKS and running.outcome is not None:
+            if running.ticks > RETAIN_TICKS and running.outcome is not None:
                 del self.running[name]
 
 

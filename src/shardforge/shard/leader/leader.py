@@ -37,7 +37,7 @@ from shardforge.shard.leader.lone_changes import LoneChanges
 from shardforge.shard.leader.quarantine import restricted
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
-from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
+from shardforge.shard.leader.span_locks import HeldSpans, conflicting_spans
 from shardforge.shard.locks.claims import ClaimIndex
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import LockStrength, LockTable
@@ -184,9 +184,9 @@ class Leader(Tenure):
         self.tasks = Tasks()
         self.changed = Signal()
         """Signalled when the tenure opens or ends, after a repair, and when a holder's command or commit ends."""
-        self._leased = 0
+        self._lease_checked_until = 0
         """Reads up to this timestamp skip the lease check, because the lease was held after it was allocated."""
-        self._fragmented = 0
+        self._fragment_serial = 0
 
     @property
     def location(self) -> Location:
@@ -253,12 +253,12 @@ class Leader(Tenure):
             return False
         return not self.over and self.lease.held(type(call) is Renew)
 
-    async def _answer_later[A: Answer](self, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
+    async def _answer_later[A: Answer](self, call: Call[A], continuation: Coroutine[Any, Any, A] | None) -> A:
         while True:
             damage: DamageError | None = None
             try:
-                if begun is not None:
-                    return await begun
+                if continuation is not None:
+                    return await continuation
                 await self._admit(call)
                 answer: Handled[A] = self._handlers[type(call)](self, call)
                 if isinstance(answer, Later):
@@ -272,7 +272,7 @@ class Leader(Tenure):
             except EngineClosedError:
                 self.check()
                 raise
-            begun = None
+            continuation = None
             await self.replaced(damage)
 
     async def _admit(self, call: Call[Answer]) -> None:
@@ -296,10 +296,10 @@ class Leader(Tenure):
     def reads_at(self, timestamp: int) -> bool:
         """Whether the engine and the pending commits contain every commit up to an allocated timestamp."""
         self.priority.reads += 1
-        if timestamp > self._leased:
+        if timestamp > self._lease_checked_until:
             if not self.may_read():
                 return False
-            self._leased = self.oracle.last
+            self._lease_checked_until = self.oracle.last
         return timestamp >= self.machine.collected
 
     def try_newest(self, key: bytes, *, counted: bool = True) -> Entry | None:
@@ -310,11 +310,11 @@ class Leader(Tenure):
                 return None
             if counted:
                 self.count(key)
-            return self.newest(key) if commit is None else self._unresolved(key, commit)
+            return self.newest(key) if commit is None else self._committed_intent(key, commit)
         except DamageError, LargeRowError:  # fall back to a call, which can wait for the repair or read in slices
             return None
 
-    def _unresolved(self, key: bytes, commit: PendingCommit) -> Entry | None:
+    def _committed_intent(self, key: bytes, commit: PendingCommit) -> Entry | None:
         """Return the version that a committed intent will become, or None if reading it may be slow."""
         if commit.values is not None:
             return commit.timestamp, commit.values[key]
@@ -345,9 +345,9 @@ class Leader(Tenure):
 
     async def replaced(self, damage: DamageError) -> None:
         """Wait until corrupt files are repaired or the tenure ends. Raises `damage` if neither happens."""
-        end = self.now() + REPLACED_SECONDS
+        deadline = self.now() + REPLACED_SECONDS
         while not self.over and self.engine.damage is not None:
-            if self.replica.group.only_copy or not await self.changed.wait(end - self.now()):
+            if self.replica.group.only_copy or not await self.changed.wait(deadline - self.now()):
                 raise damage
 
     # ---- holders and their locks -----------------------------------------------------------------
@@ -382,15 +382,15 @@ class Leader(Tenure):
 
     def take(self, holder: Holder, key: bytes, strength: LockStrength, version: int) -> bool:
         """Lock a row without waiting. Return False on a conflict."""
-        if self.meets_spans(holder.txn, key, strength) or not self.locks.acquire(key, holder.txn, strength):
+        if self.conflicts_with_spans(holder.txn, key, strength) or not self.locks.acquire(key, holder.txn, strength):
             self.contended = True
             return False
         holder.locks[key] = version
         return True
 
-    def meets_spans(self, txn: TxnId, key: bytes, strength: LockStrength) -> bool:
+    def conflicts_with_spans(self, txn: TxnId, key: bytes, strength: LockStrength) -> bool:
         """Whether another transaction's span lock conflicts with this request for a row."""
-        return len(self.spans) > 0 and spans_in_way(self, txn, key, strength) is not None
+        return len(self.spans) > 0 and conflicting_spans(self, txn, key, strength) is not None
 
     def meets_stream(self, txn: TxnId, keys: Sequence[bytes]) -> bool:
         """Whether another transaction has streamed an intent to any of the keys. Raises DamageError."""
@@ -448,9 +448,9 @@ class Leader(Tenure):
         return None
 
     async def _release_many(self, holder: Holder) -> None:
-        left = iter(holder.locks)
-        while portion := list(islice(left, LOCKS_A_TURN)):
-            for key in portion:
+        remaining = iter(holder.locks)
+        while batch := list(islice(remaining, LOCKS_A_TURN)):
+            for key in batch:
                 self.locks.release(key, holder.txn)
             await yield_now()
 
@@ -478,8 +478,8 @@ class Leader(Tenure):
             isinstance(command, (Commit, Prepare, CommitRecord))
             and largest_value(command.writes) > 2 * fragments.FRAGMENT_BYTES
         ):
-            self._fragmented += 1
-            fragments.Fragments(self, command, self._fragmented, done, stored).begin()
+            self._fragment_serial += 1
+            fragments.Fragments(self, command, self._fragment_serial, done, stored).begin()
         else:
             self.replica.propose(command, done, stored)
 

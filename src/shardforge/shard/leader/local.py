@@ -55,7 +55,7 @@ class LocalLeader(LocalAccess):
 
     def vacant_since(self, txn: TxnId, keys: Sequence[bytes]) -> int | None:
         leader = self.leader
-        if leader.spans and any(leader.meets_spans(txn, key, LockStrength.UPDATE) for key in keys):
+        if leader.spans and any(leader.conflicts_with_spans(txn, key, LockStrength.UPDATE) for key in keys):
             return None
         try:
             deleted = leader.deletions(keys) if leader.may_read() and leader.locks.are_free(keys) else None

@@ -39,7 +39,7 @@ from shardforge.shard.calls.locks import (
 from shardforge.shard.calls.messages import DONE, Done
 from shardforge.shard.leader.leader import Holder, Leader, lost_locks
 from shardforge.shard.leader.reads import ANSWER_BYTES, version_of
-from shardforge.shard.leader.span_locks import SpansChangedError, hold_spans, spans_in_way, widen_spans
+from shardforge.shard.leader.span_locks import SpansChangedError, conflicting_spans, hold_spans, widen_spans
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.replica.reader import LargeRowError
@@ -48,7 +48,7 @@ from shardforge.storage.newest_cache import ABSENT, Entry
 
 VERDICT_SECONDS: Final = 2.0
 """How long NOWAIT and SKIP LOCKED wait for a transaction that is committing."""
-REMINDER_SECONDS: Final = 0.1
+RECHECK_SECONDS: Final = 0.1
 _FETCHED_KEYS_MIN: Final = 4
 """With fewer keys than this, individual reads are faster than sorting the keys and reading them in a batch."""
 
@@ -178,7 +178,7 @@ def is_run_free(leader: Leader, txn: TxnId, keys: Sequence[bytes], strength: Loc
     if not locks.are_free(keys) and any(other != txn for key in keys for other, _ in locks.holders(key)):
         return False
     has_others = len(leader.spans) > (txn in leader.spans)
-    return not (has_others and any(leader.meets_spans(txn, key, strength) for key in keys))
+    return not (has_others and any(leader.conflicts_with_spans(txn, key, strength) for key in keys))
 
 
 def take_run(
@@ -186,9 +186,9 @@ def take_run(
 ) -> None:
     """Lock rows for which `is_run_free` holds."""
     leader.load.count_all(keys)
-    for place, key in enumerate(keys):
+    for index, key in enumerate(keys):
         leader.locks.acquire(key, holder.txn, strength)
-        holder.locks[key] = versions[place]
+        holder.locks[key] = versions[index]
 
 
 def lock_next(leader: Leader, call: LockNext) -> NextLocked:
@@ -244,7 +244,7 @@ async def _lock_in_turn(leader: Leader, holder: Holder, call: LockRow) -> Grante
         await _commits_ended(leader, call)
     _check_step(leader, holder, call)
     if not leader.take(holder, key, strength, 0):
-        found = await _instead_of_waiting(leader, call)
+        found = await _result_without_wait(leader, call)
         if found is not None:
             return Granted(leader.lock_epoch, [(False, found)])
         await _wait_for_row(leader, holder, call)
@@ -262,16 +262,16 @@ async def _wait_for_row(leader: Leader, holder: Holder, call: LockRow) -> None:
     began = now()
     while True:
         _check_step(leader, holder, call)
-        spans = spans_in_way(leader, txn, key, call.strength)
+        spans = conflicting_spans(leader, txn, key, call.strength)
         if spans is None and leader.locks.acquire(key, txn, call.strength):
             holder.locks[key] = 0
             return
-        left_ms = max(1, call.timeout_ms - int((now() - began) * 1000)) if call.timeout_ms else 0
-        awaited, strength = (key, call.strength) if spans is None else (spans.key, LockStrength.KEY_SHARE)
+        remaining_ms = max(1, call.timeout_ms - int((now() - began) * 1000)) if call.timeout_ms else 0
+        wait_key, strength = (key, call.strength) if spans is None else (spans.key, LockStrength.KEY_SHARE)
         # Record the key before waiting, because the lock may be granted just as the transaction ends.
-        holder.locks[awaited] = holder.locks.get(awaited) or 0
+        holder.locks[wait_key] = holder.locks.get(wait_key) or 0
         try:
-            await waits.wait(leader.locks, awaited, txn, strength, left_ms, began_us=call.began_us)
+            await waits.wait(leader.locks, wait_key, txn, strength, remaining_ms, began_us=call.began_us)
         except SpansChangedError:
             continue
         if spans is None:
@@ -299,7 +299,7 @@ async def _commits_ended(leader: Leader, call: LockRow) -> None:
                 holder.committing = False
             return
         leader.contended = True  # makes `orphans` end a holder whose `Finish` was lost
-        await leader.changed.wait(REMINDER_SECONDS)
+        await leader.changed.wait(RECHECK_SECONDS)
 
 
 def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
@@ -308,7 +308,7 @@ def _check_step(leader: Leader, holder: Holder, call: LockRow) -> None:
         raise lost_locks()
 
 
-async def _instead_of_waiting(leader: Leader, call: LockRow) -> Entry | None:
+async def _result_without_wait(leader: Leader, call: LockRow) -> Entry | None:
     """Return the result for a contended row if the call's policy is not to wait for it, or None to wait."""
     if call.wait is LockWaitPolicy.NEVER:
         return ABSENT
@@ -329,7 +329,7 @@ def _is_staying(leader: Leader, txn: TxnId, key: bytes) -> bool:
     for other in leader.locks.holders_against(key, txn, LockStrength.KEY_SHARE):
         if leader.locks.holds(key, other) is LockStrength.UPDATE:
             return False
-    return not leader.meets_spans(txn, key, LockStrength.KEY_SHARE)
+    return not leader.conflicts_with_spans(txn, key, LockStrength.KEY_SHARE)
 
 
 def lock_spans(leader: Leader, call: LockSpans) -> Done:

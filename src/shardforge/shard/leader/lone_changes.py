@@ -36,7 +36,7 @@ from shardforge.shard.calls.replies import Later
 from shardforge.shard.leader.allocation import Writer
 from shardforge.shard.leader.garbage import note_superseded
 from shardforge.shard.leader.lone_waits import LoneWait, Obstacle, has_row
-from shardforge.shard.leader.span_locks import spans_in_way
+from shardforge.shard.leader.span_locks import conflicting_spans
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.turns import Turns
@@ -82,7 +82,7 @@ class Draft(Later[ChangeAnswer]):
         """Return the newest value of a key, and request a lock on it until the commit. Raises DeclinedError."""
         leader, batch = self._leader, self._leader.lone.gathering
         # Check span locks first, because they no longer block a transaction that was granted the row from its queue.
-        spans = spans_in_way(leader, self.txn, key, strength) if leader.spans else None
+        spans = conflicting_spans(leader, self.txn, key, strength) if leader.spans else None
         if spans is not None:
             raise self._blocked(key, spans.txn, (spans.key, LockStrength.KEY_SHARE))
         for holder in leader.locks.holders_against(key, self.txn, strength):
@@ -143,7 +143,7 @@ class Batch(Writer):
         """Acquire the locks and add the writes of a change that was just computed."""
         wait = draft.lone_wait
         if wait is not None:
-            wait.pass_row_to(self.txn)
+            wait.transfer_row_lock(self.txn)
         for key, strength, version in draft.locks:
             # A batch that already holds the row takes precedence even over a waiter that has waited too long.
             if not self.leader.locks.acquire(key, self.txn, strength):

@@ -127,7 +127,7 @@ class LoneWait:
             if follower.lone_wait is not None:
                 return
 
-    def pass_row_to(self, batch: TxnId) -> None:
+    def transfer_row_lock(self, batch: TxnId) -> None:
         """Transfer the change's row lock to a batch atomically, so that the next waiter cannot acquire it."""
         locks, key, txn = self._leader.locks, self._draft.key, self._draft.txn
         held = locks.holds(key, txn)

@@ -36,12 +36,12 @@ from shardforge.storage.engine import Sparse
 TICK_SECONDS: Final = 0.25
 OLD_TICKS: Final = 2
 """The age in ticks at which the leader checks that a lock holder is still alive, if the shard has waiters."""
-QUIET_TICKS: Final = 12
+UNCONTENDED_TICKS: Final = 12
 """The interval in ticks between such checks if there are no waiters."""
 RECEIPTS_SECONDS: Final = 2.0
 """If a sender has not confirmed a lone change within this time, the leader asks whether it got the answer."""
 STRAYS_SECONDS: Final = 5.0
-LATE_MAX: Final = 100_000
+TRACKED_TXNS_MAX: Final = 100_000
 """A leader that tracks more transactions than this to reject late calls starts a new tenure, which clears them."""
 
 
@@ -78,7 +78,7 @@ class Orphans:
             incarnation, commit = incarnation_of(txn), leader.pending.commits.get(txn)
             if holder.ticks >= OLD_TICKS and (contended or (commit is not None and commit.is_awaited)):
                 urgent.add(incarnation)
-            elif holder.ticks % QUIET_TICKS and incarnation in leader.oracle.members:
+            elif holder.ticks % UNCONTENDED_TICKS and incarnation in leader.oracle.members:
                 continue
             old.setdefault(incarnation, []).append(txn)
         for incarnation, txns in old.items():
@@ -90,7 +90,7 @@ class Orphans:
             self._begin("receipts", 0, self._sweep_receipts)
         if leader.has_strays:
             self._begin("records", 0, self._forget_strays)
-        if max(len(leader.repeated), len(leader.ended)) > LATE_MAX:
+        if max(len(leader.repeated), len(leader.ended)) > TRACKED_TXNS_MAX:
             leader.renew()
 
     async def _living(self, incarnation: int, txns: list[TxnId]) -> set[TxnId]:
@@ -176,10 +176,10 @@ class Orphans:
         if not anchors:
             return True
         await leader.oracle.refresh()
-        living: set[TxnId] = set()
+        running: set[TxnId] = set()
         for incarnation, txns in groupby(sorted(anchors), incarnation_of):
-            living |= await self._living(incarnation, list(txns))
-        needed = living | await pending_in(self._client, [(KEY_SPACE_START, KEY_SPACE_END)])
+            running |= await self._living(incarnation, list(txns))
+        needed = running | await pending_in(self._client, [(KEY_SPACE_START, KEY_SPACE_END)])
         forget_records(leader, ForgetRecords([record for record in anchors.items() if record[0] not in needed]))
         return not any(
             leader.expects_late_calls(txn) or incarnation_of(txn) not in leader.oracle.members

@@ -1,7 +1,7 @@
 """Pauses bulk loads and large transactions so that a shard can be split or merged. Small commits continue.
 
 The code that splits or merges runs inside `loads_paused`, which first waits for the running loads to end. Each new load
-waits in `load_admitted` until the pause is over.
+waits in `wait_for_load_admission` until the pause is over.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def loads_paused(leader: Leader, seconds: float) -> AsyncIterator[None]:
         leader.pausing_loads -= 1
 
 
-async def load_admitted(leader: Leader, txn: TxnId) -> None:
+async def wait_for_load_admission(leader: Leader, txn: TxnId) -> None:
     """Wait until a load or a large transaction may start in the shard. Raises MovedError."""
     while leader.pausing_loads and not has_open_stream(leader) and txn not in leader.streams and not _awaited(leader):
         await leader.clock.sleep(POLL_SECONDS)

@@ -17,7 +17,7 @@ from shardforge.ports import Clock
 from shardforge.shard.locks.pending import PendingCommit
 
 PAUSE_SECONDS: Final = 0.008
-STEP_PARTS: Final = 3
+STEP_DIVISOR: Final = 3
 """While reads are active, a step has a third of the usual keys, because a read may have to wait for a whole step."""
 RECENT_NS: Final = 50_000_000
 """How long after a read more reads are expected. Clients pause between queries."""

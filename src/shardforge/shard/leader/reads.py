@@ -99,7 +99,7 @@ def read_index(leader: Leader, call: AskReadIndex) -> ReadIndex:
     This does not wait for pending commits, but lists them in the response.
     """
     _admit(leader, call.timestamp)
-    leader.replica.group.tell_commits(call.owner)
+    leader.replica.group.send_commit_index(call.owner)
     commits = [commit for commit in leader.pending.commits.values() if commit.hides_from(call.timestamp)]
     listed, footprints = running(commits, leader.pending)
     return ReadIndex(call.timestamp, leader.machine.applied, listed, footprints)
@@ -230,7 +230,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
             overlay: list[KeyValue] = []
             if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
                 page.close()
-                low, high, values = await _decided_part(leader, start, end, call.timestamp, call.reverse, most)
+                low, high, values = await _wait_and_overlay(leader, start, end, call.timestamp, call.reverse, most)
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
                 # Shrink the span to `count` intents. Otherwise a query with LIMIT would receive all of them.
@@ -264,12 +264,12 @@ class _Page:
         self._versions = VersionScan(call.timestamp, call.reverse, onward)
         self._walk: Walk | None = None
         self._rows_left: int = call.rows_max
-        self._sifted_left = SIFTED_ROWS_MAX
+        self._scan_rows_left = SIFTED_ROWS_MAX
         self._bytes_left = ANSWER_BYTES if self._passes is None else SIFTED_BYTES_MAX
 
     @property
     def is_full(self) -> bool:
-        return self._rows_left <= 0 or self._sifted_left <= 0 or self._bytes_left <= 0
+        return self._rows_left <= 0 or self._scan_rows_left <= 0 or self._bytes_left <= 0
 
     def sifted(self, write: KeyValue) -> KeyValue:
         """Filter a committed write that is not in the engine yet.
@@ -295,10 +295,10 @@ class _Page:
                 self._walk = self._leader.engine.walk(mvcc.history_span(low, high)[1], thorough=versions.stuck)
             versions.aim(low, high)
             rows = versions.read(
-                self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left, self._sifted_left)
+                self._walk, self._leader.gaps, min(self._most - len(found), self._rows_left, self._scan_rows_left)
             )
             low, high = (low, versions.end) if self._reverse else (versions.start, high)
-            self._sifted_left -= len(rows) + versions.left_out
+            self._scan_rows_left -= len(rows) + versions.left_out
             versions.left_out = 0
             for key, value in rows:
                 self._bytes_left -= len(key) + len(value)
@@ -326,7 +326,7 @@ async def scan_past_damage(leader: Leader, call: ScanPastDamage) -> Salvaged:
     high, lost = call.end, None
     values: Values = {}
     try:
-        _, high, values = await preemptible(_decided_part(leader, call.start, high, call.timestamp, False))
+        _, high, values = await preemptible(_wait_and_overlay(leader, call.start, high, call.timestamp, False))
     except DamageError:  # committed but unresolved intents in this span are lost
         lost = Gap(call.start, None, None)
     rows_from = partial(_rows, leader.engine, high, call.timestamp)
@@ -348,22 +348,22 @@ def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
         return None
 
 
-async def _decided_part(
-    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool, most: int = INTENTS_MAX
+async def _wait_and_overlay(
+    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool, intents_max: int = INTENTS_MAX
 ) -> tuple[bytes, bytes, Values]:
     """Wait for a span's undecided commits. Return its first part, and the committed but unresolved writes there."""
     while True:
         commits = leader.pending.visible_in(low, high, timestamp)
-        still_open = [commit for commit in commits if not commit.committed]
-        if not still_open:
+        undecided = [commit for commit in commits if not commit.committed]
+        if not undecided:
             break
-        await leader.wait_for(still_open[0])
+        await leader.wait_for(undecided[0])
     for commit in commits:
         low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
     commits = [commit for commit in commits if commit.touches(low, high)]
     intents: dict[TxnId, Values] = {commit.txn: {} for commit in commits if commit.values is None}
     if intents:
-        low, high = _add_intents(leader, low, high, intents, reverse, most)
+        low, high = _add_intents(leader, low, high, intents, reverse, intents_max)
     overlay: Values = {}
     for commit in commits:
         values = commit.values
@@ -437,14 +437,14 @@ async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
     for timestamp, key in call.commits:
         leader.check()
         # Bypass the row cache, because a long backlog would evict the rows that are in use.
-        both = None if leader.pending.on(key) else mvcc.change_at(leader.engine, key, timestamp)
-        if both is None:
+        before_after = None if leader.pending.on(key) else mvcc.change_at(leader.engine, key, timestamp)
+        if before_after is None:
             _, after = await version_of(leader, key, timestamp)
             _, before = await version_of(leader, key, Timestamp(timestamp - 1))
-            both = before, after
+            before_after = before, after
         _admit(leader, Timestamp(timestamp - 1))
-        values.append(both)
-        size += len(both[0] or b"") + len(both[1] or b"")
+        values.append(before_after)
+        size += len(before_after[0] or b"") + len(before_after[1] or b"")
         if size > ANSWER_BYTES:
             break
     return Changed(values)
@@ -483,7 +483,7 @@ async def close(leader: Leader, call: Close) -> ClosedAt:
                 continue
             while leader.pending.commits.get(commit.txn) is commit and commit.hides_from(call.timestamp):
                 await leader.wait_for(commit)
-        leader.replica.group.tell_commits()
+        leader.replica.group.send_commit_index()
     return ClosedAt(leader.closed_below(call.timestamp), leader.machine.applied)
 
 

@@ -90,19 +90,19 @@ async def begin_tenure(
     client.learn(leader.location, LocalLeader(leader))
     # A process that joins after this has no locks from earlier leaders, because they grant none without the lease.
     members = leader.oracle.members
-    asked = {one: leader.tasks.spawn(_claims_of(calls, leader.location, one, node)) for one, node in members.items()}
-    if asked:
-        await asyncio.wait(asked.values(), timeout=FORMER_LEADER_SECONDS)
-        for incarnation, task in asked.items():
+    requests = {one: leader.tasks.spawn(_claims_of(calls, leader.location, one, node)) for one, node in members.items()}
+    if requests:
+        await asyncio.wait(requests.values(), timeout=FORMER_LEADER_SECONDS)
+        for incarnation, task in requests.items():
             if members[incarnation] == former and not leader.replica.group.followers().get(members[incarnation], 1):
                 task.cancel()
-        await asyncio.wait(asked.values())
-    missed = [incarnation for incarnation, task in asked.items() if task.cancelled() or task.exception()]
+        await asyncio.wait(requests.values())
+    missed = [incarnation for incarnation, task in requests.items() if task.cancelled() or task.exception()]
     if missed:
         await count_missed(leader, missed, leader.tenure)
-    for incarnation, task in asked.items():
-        for claim in () if incarnation in missed else task.result():
-            await _accept(leader, claim)
+    for incarnation, task in requests.items():
+        for reclaimed in () if incarnation in missed else task.result():
+            await _accept(leader, reclaimed)
     leader.lock_epoch, leader.open = leader.tenure, True
     leader.changed.send()
 
@@ -137,7 +137,7 @@ def _is_new(leader: Leader) -> bool:
     engine = leader.engine
     if leader.machine.dirt.number or engine.get(mvcc.LEDGER_KEY) is not None:
         return False
-    return all(engine.first_stub(*span) is None for span in mvcc.everything_of(*leader.descriptor.span.bounds))
+    return all(engine.first_stub(*span) is None for span in mvcc.all_spans_of(*leader.descriptor.span.bounds))
 
 
 @contextmanager
@@ -151,14 +151,14 @@ def _awaited(client: ShardClient, location: Location) -> Iterator[None]:
 
 
 async def _claims_of(calls: Calls, location: Location, incarnation: int, node: NodeId) -> list[ReclaimedLock]:
-    claims: list[ReclaimedLock] = []
+    locks: list[ReclaimedLock] = []
     page, more = 0, True
     while more:
-        some, more = await calls.to(node, LOCK_RECLAIM, (incarnation, location, page))
-        claims += some
+        batch, more = await calls.to(node, LOCK_RECLAIM, (incarnation, location, page))
+        locks += batch
         page += 1
         await yield_now()
-    return claims
+    return locks
 
 
 async def _accept(leader: Leader, claim: ReclaimedLock) -> None:

@@ -62,11 +62,11 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
 
 def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
     """Quarantine the shard, because a lost intent raises no read error, yet may belong to a committed transaction."""
-    replica, kept = shard.replica, shard.replica.files.kept
+    replica, read_only = shard.replica, shard.replica.files.kept
     log.error("shard %d: intents may be lost: %s", replica.id, damage)
-    if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):
+    if replica.id == META_SHARD or replica.files.quarantine or (read_only is not None and read_only.is_accepted):
         return  # the catalog is rebuilt from its backup copy
-    replica.files.put_in_quarantine(f"it may have lost parts of multi-shard transactions: {damage.message}")
+    replica.files.set_quarantine(f"it may have lost parts of multi-shard transactions: {damage.message}")
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:

@@ -18,7 +18,7 @@ from shardforge import limits
 from shardforge.ids import TxnId
 from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.read_priority import STEP_PARTS
+from shardforge.shard.leader.read_priority import STEP_DIVISOR
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Outcome, Resolve
 
@@ -66,7 +66,7 @@ class Resolution:
     def _commit(self) -> PendingCommit | None:
         return self._leader.pending.commits.get(self._txn)
 
-    def _step(self, order: Callable[[Resolve, Callable[[Outcome], None]], None], count: int) -> None:
+    def _step(self, propose: Callable[[Resolve, Callable[[Outcome], None]], None], count: int) -> None:
         while self._at < len(self._keys):
             keys = self._keys[self._at : self._at + count]
             self._at += count
@@ -74,16 +74,16 @@ class Resolution:
                 keys = [key for key in keys if key not in self._early]
             if keys:
                 self._ordered = frozenset(keys)
-                self._order(keys, order, step=True)
+                self._order(keys, propose, step=True)
                 return
 
     def _order(
-        self, keys: Sequence[bytes], order: Callable[[Resolve, Callable[[Outcome], None]], None], *, step: bool
+        self, keys: Sequence[bytes], propose: Callable[[Resolve, Callable[[Outcome], None]], None], *, step: bool
     ) -> None:
         self._under_way += 1
-        order(Resolve(self._txn, self._timestamp, keys), partial(self._applied, keys, step))
+        propose(Resolve(self._txn, self._timestamp, keys), partial(self._on_outcome, keys, step))
 
-    def _applied(self, keys: Sequence[bytes], step: bool, outcome: Outcome) -> None:
+    def _on_outcome(self, keys: Sequence[bytes], step: bool, outcome: Outcome) -> None:
         self._under_way -= 1
         if outcome is Outcome.APPLIED:
             commit = self._commit()
@@ -106,7 +106,7 @@ class Resolution:
 
     async def _step_after_pause(self, commit: PendingCommit | None) -> None:
         await self._leader.priority.pause(self._txn, commit)
-        self._step(self._leader.propose, max(1, self._step_keys // STEP_PARTS))
+        self._step(self._leader.propose, max(1, self._step_keys // STEP_DIVISOR))
         self._end_if_done()
 
     def _end_if_done(self) -> None:

@@ -100,7 +100,7 @@ class Leaders:
         """The tasks of waiting calls. They outlive their tenure, so that their callers get a response."""
         self._inbox = Inbox(self.led, client.network, self.host.peers)
         self._orphans: dict[ShardId, Orphans] = {}
-        self._orphans_lull = IdleSkipper()
+        self._orphans_skipper = IdleSkipper()
         self._former: dict[ShardId, NodeId] = {}
         """For each shard, the last other node that led it."""
         self._reshaping: list[ShardId] = []
@@ -185,10 +185,10 @@ class Leaders:
         self._reshaping.append(replica.id)
         if replica.id in self.led:
             self._end(self.led[replica.id])
-        replica.propose(command, partial(self._reshaped, replica, outcome))
+        replica.propose(command, partial(self._on_reshape_outcome, replica, outcome))
         return await outcome
 
-    def _reshaped(self, replica: Replica, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    def _on_reshape_outcome(self, replica: Replica, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
         self._reshaping.remove(replica.id)
         asyncio.get_running_loop().call_soon(self._on_change, replica)  # a split has not updated the descriptor yet
         settle(waiter, outcome)
@@ -196,7 +196,7 @@ class Leaders:
     def _on_roster(self) -> None:
         before, self._members = self._members, self.oracle.members
         if dead := before.keys() - self._members.keys():
-            self._orphans_lull.end()
+            self._orphans_skipper.end()
             for leader in self.led.values():
                 leader.has_strays = True
                 self.counters.locks_lost += len(dead.intersection(map(incarnation_of, leader.holders)))  # rule R8
@@ -215,11 +215,11 @@ class Leaders:
 
     def _tick_orphans(self) -> None:
         stillness = self.host.stillness
-        if not self._orphans_lull.skips(self.client.now(), stillness):
-            for watch in list(self._orphans.values()):
-                watch.tick()
-            if stillness is not None and not all(watch.is_idle for watch in self._orphans.values()):
-                self._orphans_lull.end()
+        if not self._orphans_skipper.skips(self.client.now(), stillness):
+            for orphans in list(self._orphans.values()):
+                orphans.tick()
+            if stillness is not None and not all(orphans.is_idle for orphans in self._orphans.values()):
+                self._orphans_skipper.end()
 
     async def stop(self) -> None:
         """End all tenures and start no new ones."""

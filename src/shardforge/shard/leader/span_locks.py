@@ -67,7 +67,7 @@ def widen_spans(leader: Leader, holder: Holder, strength: LockStrength, keys: Se
     known.locks.append((new, KeySpans(bounds)))
 
 
-def spans_in_way(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> HeldSpans | None:
+def conflicting_spans(leader: Leader, txn: TxnId, key: bytes, strength: LockStrength) -> HeldSpans | None:
     """Return another transaction's span locks that conflict with this request for a row, or None."""
     for other in leader.spans.values():
         for lock, spans in other.locks if other.txn != txn else ():

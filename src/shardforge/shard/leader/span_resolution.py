@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.calls.verdicts import Verdict, timestamp_of
 from shardforge.shard.leader import resolution
 from shardforge.shard.leader.leader import Leader
-from shardforge.shard.leader.read_priority import STEP_PARTS
+from shardforge.shard.leader.read_priority import STEP_DIVISOR
 from shardforge.shard.leader.recovery import readable_intents
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.state.command import Outcome, Resolve
@@ -43,7 +43,7 @@ class SpanResolution:
         self._ordered: set[bytes] = set()
         """Keys that are already proposed, but whose intents the current step's scan may still have seen."""
         self._step_keys = resolution.KEYS_A_STEP
-        self._unpaused = 0
+        self._keys_since_pause = 0
         """The number of keys resolved since a pause was last considered."""
 
     def begin(self) -> None:
@@ -72,16 +72,16 @@ class SpanResolution:
         await (asyncio.wait(list(self._under_way)) if self._under_way else yield_now())
         self._leader.check()
         self._spans.drop_below(reached)
-        await self._let_reads_pass(self._step_keys if reached < end else len(keys))
+        await self._pause_for_reads(self._step_keys if reached < end else len(keys))
 
-    async def _let_reads_pass(self, count: int) -> None:
+    async def _pause_for_reads(self, count: int) -> None:
         """Pause for reads if needed. Small spans give short steps, so several of those share one pause."""
         priority = self._leader.priority
-        self._unpaused += count
-        if 2 * self._unpaused >= self._step_keys and self._spans.bounds:
-            self._step_keys, self._unpaused = resolution.KEYS_A_STEP, 0
+        self._keys_since_pause += count
+        if 2 * self._keys_since_pause >= self._step_keys and self._spans.bounds:
+            self._step_keys, self._keys_since_pause = resolution.KEYS_A_STEP, 0
             if priority.is_due(self._commit):
-                self._step_keys = max(1, resolution.KEYS_A_STEP // STEP_PARTS)
+                self._step_keys = max(1, resolution.KEYS_A_STEP // STEP_DIVISOR)
                 await priority.pause(self._txn, self._commit)
 
     def _first_keys(self, start: bytes, end: bytes) -> tuple[list[bytes], bytes]:
@@ -89,9 +89,9 @@ class SpanResolution:
         span = self._leader.descriptor.span
         if span.start <= start and end <= span.end:
             with suppress(DamageError):  # the slow path below skips unreadable intents
-                some, reached = self._leader.try_intents(start, end, self._step_keys, resolution.BYTES_A_STEP)
+                batch, reached = self._leader.try_intents(start, end, self._step_keys, resolution.BYTES_A_STEP)
                 if reached > start:
-                    return [key for key, intent in some if intent.txn == self._txn], reached
+                    return [key for key, intent in batch if intent.txn == self._txn], reached
         keys: list[bytes] = []
         size = 0
         for seen, (key, intent) in enumerate(readable_intents(self._leader, start, end), 1):
@@ -102,9 +102,9 @@ class SpanResolution:
                 return keys, key + b"\x00"
         return keys, end
 
-    def _order(self, wanted: Collection[bytes]) -> None:
+    def _order(self, requested: Collection[bytes]) -> None:
         """Propose the resolution of these keys now, unless already proposed, so that it precedes any later command."""
-        leader, missing = self._leader, [key for key in wanted if key not in self._ordered]
+        leader, missing = self._leader, [key for key in requested if key not in self._ordered]
         self._ordered.update(missing)
         if missing and self._commit is not None and self._commit.committed:
             leader.pending.by_key.set_all(missing, self._commit)
@@ -113,9 +113,9 @@ class SpanResolution:
         for start in range(0, len(missing), resolution.KEYS_A_STEP):
             applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             keys = self._under_way[applied] = missing[start : start + resolution.KEYS_A_STEP]
-            leader.propose(Resolve(self._txn, self._timestamp, keys), partial(self._applied, applied))
+            leader.propose(Resolve(self._txn, self._timestamp, keys), partial(self._on_outcome, applied))
 
-    def _applied(self, applied: asyncio.Future[None], outcome: Outcome) -> None:
+    def _on_outcome(self, applied: asyncio.Future[None], outcome: Outcome) -> None:
         keys = self._under_way.pop(applied)
         if outcome is not Outcome.APPLIED:
             self._leader.renew()

@@ -28,16 +28,16 @@ STONES_US: Final = 600_000_000
 """The maximum lifetime of a stepping stone. A busy shard requests no compaction, but RocksDB runs its own by then."""
 
 
-def is_stone(key: bytes, draw: int) -> bool:
-    """Whether a key's garbage is kept as a stepping stone. Each value of `draw` selects different keys."""
-    return not blake2b(key, digest_size=1, salt=draw.to_bytes(8)).digest()[0] % STONES
+def is_stone(key: bytes, seed: int) -> bool:
+    """Whether a key's garbage is kept as a stepping stone. Each value of `seed` selects different keys."""
+    return not blake2b(key, digest_size=1, salt=seed.to_bytes(8)).digest()[0] % STONES
 
 
 class Sweep:
     """One incremental pass over the spans that are dirty when it starts."""
 
-    def __init__(self, replica: Replica, until: Timestamp, draw: int, pairs_max: int) -> None:
-        """Sweep for unqueued garbage from commits up to `until`. `draw` seeds the choice of stepping stones."""
+    def __init__(self, replica: Replica, until: Timestamp, seed: int, pairs_max: int) -> None:
+        """Sweep for unqueued garbage from commits up to `until`. `seed` seeds the choice of stepping stones."""
         self.retained = Timestamp(0)
         """The horizon at which the garbage that this sweep had to retain becomes collectable, or 0 if there is none."""
         self.left_stones = False
@@ -45,7 +45,7 @@ class Sweep:
         self._replica = replica
         self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds))
         self._until = until
-        self._draw = draw
+        self._seed = seed
         self._pairs_max = pairs_max
 
     @property
@@ -53,7 +53,7 @@ class Sweep:
         """Whether all spans have been scanned."""
         return not self._spans
 
-    def is_much(self, removed: int) -> bool:
+    def needs_stones(self, removed: int) -> bool:
         """Return whether a step that removes this many pairs must leave stepping stones."""
         return 3 * removed > self._pairs_max
 
@@ -68,10 +68,10 @@ class Sweep:
     def _next_garbage(self, horizon: Timestamp) -> list[bytes]:
         found = self._look(horizon)
         keys = found
-        if self.is_much(len(found)):
-            stones = {key for key in each({mvcc.key_of(one) for one in each(found)}) if is_stone(key, self._draw)}
+        if self.needs_stones(len(found)):
+            stones = {key for key in each({mvcc.key_of(one) for one in each(found)}) if is_stone(key, self._seed)}
             others = [one for one in each(found) if mvcc.key_of(one) not in stones]
-            keys = others if self.is_much(len(others)) else found
+            keys = others if self.needs_stones(len(others)) else found
         # If the keys need several commands, one may be lost. Keep the tombstones, which must not be removed before the
         # versions that they hide.
         if len(keys) > 2 * self._pairs_max:
@@ -81,15 +81,15 @@ class Sweep:
 
     def _look(self, horizon: Timestamp) -> list[bytes]:
         """Return the garbage among one step's pairs, which may cover many small spans. May yield."""
-        outline, spans, left = Outline(self._replica.machine.engine), self._spans, self._pairs_max
+        outline, spans, pairs_left = Outline(self._replica.machine.engine), self._spans, self._pairs_max
         keys: list[bytes] = []
-        while spans and left > 0:
+        while spans and pairs_left > 0:
             start, end = spans.popleft()
-            found = mvcc.garbage(outline, start, end, horizon, left, until=self._until, run_preemptible=True)
+            found = mvcc.garbage(outline, start, end, horizon, pairs_left, until=self._until, run_preemptible=True)
             if found.resume is not None:
                 spans.appendleft((found.resume, end))
             keys += found.keys
-            left -= found.looked + SEEK_PAIRS
+            pairs_left -= found.looked + SEEK_PAIRS
             self.retained = Timestamp(max(self.retained, found.retained))
             yield_point()
         return keys

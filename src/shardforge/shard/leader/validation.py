@@ -87,7 +87,7 @@ def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) 
 def _key_changed(shard: ShardReader, txn: TxnId, key: bytes, since: Timestamp, until: Timestamp) -> bool:
     commit = shard.pending.on(key)
     while commit is not None:
-        if commit.txn != txn and _may_fall_in(commit, since, until):
+        if commit.txn != txn and _may_commit_between(commit, since, until):
             return True
         commit = commit.below.get(key)
     return since < shard.changed_at(key)
@@ -97,7 +97,7 @@ async def _span_changed(
     shard: ShardReader, txn: TxnId, start: bytes, end: bytes, since: Timestamp, until: Timestamp
 ) -> bool:
     for commit in shard.pending.commits.values():
-        if commit.txn != txn and _may_fall_in(commit, since, until) and commit.touches(start, end):
+        if commit.txn != txn and _may_commit_between(commit, since, until) and commit.touches(start, end):
             return True
     for number, found in enumerate(mvcc.version_portions(Outline(shard.engine), start, end, since, until)):
         if found:
@@ -107,7 +107,7 @@ async def _span_changed(
     return False
 
 
-def _may_fall_in(commit: PendingCommit, since: Timestamp, until: Timestamp) -> bool:
+def _may_commit_between(commit: PendingCommit, since: Timestamp, until: Timestamp) -> bool:
     if commit.timestamp:
         return since < commit.timestamp <= until
     return commit.floor < until

@@ -78,9 +78,9 @@ class Watch:
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
         """Record a hint for each committed key in the spans. The watch ends if it has too many hints."""
-        mine = [(timestamp, key) for key in keys if self._is_mine(key)]
-        if mine:
-            self.hints += mine
+        new_hints = [(timestamp, key) for key in keys if self._is_watched(key)]
+        if new_hints:
+            self.hints += new_hints
             if self._armed:
                 self._armed, self.has_news = False, True
                 self.changed.send()
@@ -88,7 +88,7 @@ class Watch:
                 self.has_news = True
                 self.end()
 
-    def _is_mine(self, key: bytes) -> bool:
+    def _is_watched(self, key: bytes) -> bool:
         at = bisect_right(self._starts, key) - 1
         return at >= 0 and key < self._call.spans[at][1] and self._call.infix in key
 
@@ -118,7 +118,7 @@ class Watch:
         pending = None
         listed = all(one.spans is None for one in commits)
         if listed and sum(len(one.keys) for one in commits) <= (call.pending_max or 0):
-            pending = [key for one in commits for key in one.keys if self._is_mine(key)]
+            pending = [key for one in commits for key in one.keys if self._is_watched(key)]
         return Pulled(self.number, self.floor, self.hints[:PAGE_HINTS], len(self.hints) > PAGE_HINTS, closed, pending)
 
 
@@ -147,7 +147,7 @@ class Watches:
         self._numbers = count(leaders.clock.wall_us() + 1)  # watches from before a restart may still exist
         leaders.handle(Pull.answered_by(self._on_pull))
         leaders.calls.answer(WAKE, self._on_wake)
-        leaders.client.listeners.append(self._on_map)
+        leaders.client.listeners.append(self._on_map_change)
 
     def register(self, watcher: Watcher) -> int:
         """Register a watcher, and return the number that identifies it in pulls."""
@@ -162,7 +162,7 @@ class Watches:
             if (watch := watch_of(leader, self._node, number)) is not None:
                 watch.end()
 
-    def _on_map(self) -> None:
+    def _on_map_change(self) -> None:
         for watcher in self.watchers.values():
             watcher.shards_changed()
 
@@ -182,10 +182,10 @@ class Watches:
         if watch is None:
             watch = Watch(leader, next(self._numbers), call)
             leader.listeners.append(watch)
-            _ = leader.tasks.spawn(self._attend(watch))
+            _ = leader.tasks.spawn(self._notify_owner(watch))
         return watch.answer(call)
 
-    async def _attend(self, watch: Watch) -> None:
+    async def _notify_owner(self, watch: Watch) -> None:
         """Wake a watch's owner whenever there are new hints, until the watch ends or the owner is gone."""
         leaders, (node, number), there = self._leaders, watch.owner, True
         while there and (watch.has_news or not watch.ended):

@@ -48,12 +48,12 @@ class WorkSample:
 
     def _add(self, keys: Sequence[bytes], locked: Iterable[bytes] | None) -> None:
         self._seen += 1
-        place = len(self._kept) if len(self._kept) < PIECES_MAX else self._random.randrange(self._seen)
-        if place >= PIECES_MAX or not keys:
+        slot = len(self._kept) if len(self._kept) < PIECES_MAX else self._random.randrange(self._seen)
+        if slot >= PIECES_MAX or not keys:
             return
         some = self._random.sample(keys, KEYS_MAX) if len(keys) > KEYS_MAX else keys
         held = None if locked is None else _sorted_rows(islice(locked, KEYS_MAX))
-        self._kept[place : place + 1] = [(self._seen, SampledRequest(_sorted_rows(some), len(keys) / len(some), held))]
+        self._kept[slot : slot + 1] = [(self._seen, SampledRequest(_sorted_rows(some), len(keys) / len(some), held))]
 
     def pieces(self) -> list[SampledRequest]:
         """Return the sample, oldest piece first."""

@@ -32,8 +32,8 @@ def footprint_of(keys: Sequence[bytes], spans: Iterable[Bounds]) -> list[bytes]:
     """Return a footprint that covers `spans`, and every key prefixed by one of the sorted `keys`. May yield."""
     found = KeySpans()
     found.widen([_without_bucket(start, end) for start, end in spans])
-    for some in _spans_of(keys):
-        found.widen([_without_bucket(start, end) for start, end in some])
+    for batch in _spans_of(keys):
+        found.widen([_without_bucket(start, end) for start, end in batch])
         yield_point()
     found.coarsen(SPANS_MAX)
     return [bound for span in found.bounds for bound in span]

@@ -20,7 +20,7 @@ from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.locks.locks import LockStrength
 
-PLACE_BYTES: Final = 11
+INDEX_PREFIX_BYTES: Final = 11
 """The length of the prefix that is shared by all keys of one bucket, table and index (see `keys`)."""
 SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 4096, small=4)
 BOUND_BYTES: Final = 48
@@ -29,7 +29,7 @@ KEYS_A_STEP: Final = limits.declare(__name__, "KEYS_A_STEP", 2048, small=3)
 
 _START: Final = itemgetter(0)
 _END: Final = itemgetter(1)
-_PLACE: Final = itemgetter(slice(PLACE_BYTES))
+_INDEX_PREFIX: Final = itemgetter(slice(INDEX_PREFIX_BYTES))
 
 
 class KeySpans:
@@ -40,9 +40,9 @@ class KeySpans:
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Widen the spans to cover these keys too. May yield."""
-        left = iter(keys)
-        while some := sorted(islice(left, KEYS_A_STEP)):
-            self.widen(bounds_of(some))
+        remaining = iter(keys)
+        while batch := sorted(islice(remaining, KEYS_A_STEP)):
+            self.widen(bounds_of(batch))
             yield_point()
 
     def widen(self, new: Iterable[Bounds]) -> None:
@@ -96,7 +96,7 @@ def bounds_of(keys: Sequence[bytes]) -> list[Bounds]:
     at = 0
     while at < len(keys):
         first = keys[at]
-        at = bisect_right(keys, first[:PLACE_BYTES], at, key=_PLACE)
+        at = bisect_right(keys, first[:INDEX_PREFIX_BYTES], at, key=_INDEX_PREFIX)
         found.append(bounds_around(first, keys[at - 1]))
     return found
 

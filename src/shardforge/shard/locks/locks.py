@@ -102,7 +102,7 @@ class LockTable:
                 return True
             if CONFLICTS[held][strength]:
                 return False
-        return self._share(self._queue_of(key), txn, strength)
+        return self._try_grant(self._queue_of(key), txn, strength)
 
     def _queue_of(self, key: bytes) -> LockQueue[TxnId]:
         row = self._rows[key]
@@ -113,17 +113,17 @@ class LockTable:
         self._rows[key] = queue
         return queue
 
-    def _share(self, queue: LockQueue[TxnId], txn: TxnId, strength: int) -> bool:
+    def _try_grant(self, queue: LockQueue[TxnId], txn: TxnId, strength: int) -> bool:
         if queue.holders.get(txn, 0) >> strength:
             return True
         if queue.is_held_against(txn, strength):
             return False
-        passed = queue.first_in_way(txn, strength) if queue.wanted else None
-        if passed is not None:
-            if self._in_turn or passed.passes >= PASSES_MAX:
+        bypassed = queue.first_in_way(txn, strength) if queue.wanted else None
+        if bypassed is not None:
+            if self._in_turn or bypassed.passes >= PASSES_MAX:
                 return False
-            if not queue.waits_for_earlier_holder(passed):
-                passed.passes += 1
+            if not queue.waits_for_earlier_holder(bypassed):
+                bypassed.passes += 1
         queue.hold(txn, 1 << strength)
         return True
 
@@ -132,8 +132,8 @@ class LockTable:
         row = self._rows.get(key)
         if not isinstance(row, LockQueue) or row.holders.get(txn, 0) >> strength:
             return None
-        passed = row.first_in_way(txn, strength)
-        return passed.owner if passed is not None and passed.passes >= PASSES_MAX else None
+        bypassed = row.first_in_way(txn, strength)
+        return bypassed.owner if bypassed is not None and bypassed.passes >= PASSES_MAX else None
 
     def impose(self, key: bytes, txn: TxnId, strength: LockStrength) -> None:
         """Grant a lock regardless of conflicts, for example because an earlier leader granted it."""

@@ -141,14 +141,14 @@ class PendingCommit:
         if self.places:
             return start, end
         keys = self.sorted_keys()
-        first, behind = bisect_left(keys, start), bisect_left(keys, end)
-        if first < self._resolved < behind:
+        first, stop = bisect_left(keys, start), bisect_left(keys, end)
+        if first < self._resolved < stop:
             if not reverse:
                 return start, keys[self._resolved]
             start, first = keys[self._resolved], self._resolved
-        if behind - first <= count:
+        if stop - first <= count:
             return start, end
-        return (keys[behind - count], end) if reverse else (start, keys[first + count])
+        return (keys[stop - count], end) if reverse else (start, keys[first + count])
 
     def note_resolved(self, keys: Sequence[bytes], count: int) -> None:
         """Record that the first `count` of `keys` are resolved. If they are sorted, scans skip them from now on."""

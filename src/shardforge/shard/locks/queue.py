@@ -85,7 +85,7 @@ class LockQueue[Owner]:
             changed >>= 1
             mode += 1
 
-    def holds_against(self, owner: Owner, mode: int) -> bool:
+    def holds_conflicting(self, owner: Owner, mode: int) -> bool:
         """Whether the owner holds a mode that conflicts with this one."""
         return self.holders.get(owner, 0) & self._conflicts[mode] != 0
 
@@ -106,7 +106,7 @@ class LockQueue[Owner]:
         """
         for waiting in self._waiting.values():
             for request in waiting[:2]:
-                if request.owner != owner and self.holds_against(request.owner, mode):
+                if request.owner != owner and self.holds_conflicting(request.owner, mode):
                     yield request.owner
         for held, holding in self._holding.items():
             if self._conflicts[mode] >> held & 1:
@@ -174,7 +174,7 @@ class LockQueue[Owner]:
         """Return the first waiter that the owner's locks block. The owner's own request belongs ahead of it."""
         modes = 0
         for mode in self._waiting:
-            if self.holds_against(owner, mode):
+            if self.holds_conflicting(owner, mode):
                 modes |= 1 << mode
         return self.first(modes)
 
@@ -183,7 +183,7 @@ class LockQueue[Owner]:
         first = self.first(self._conflicts[mode])
         return first if first is not None and is_before(first, self.first_waiting_for(owner)) else None
 
-    def waiters_against(self, request: Request[Owner], *, every: bool) -> list[Owner]:
+    def conflicting_waiters(self, request: Request[Owner], *, every: bool) -> list[Owner]:
         """Return the conflicting waiters ahead of a request: all if `every`, otherwise the first of each mode."""
         found: list[Owner] = []
         for mode, waiting in self._waiting.items():
@@ -196,7 +196,7 @@ class LockQueue[Owner]:
         if not request.is_queued:
             return []
         holders = list(self.holders_against(request.owner, request.mode))
-        return list(dict.fromkeys(holders + self.waiters_against(request, every=True)))
+        return list(dict.fromkeys(holders + self.conflicting_waiters(request, every=True)))
 
     def is_free(self, request: Request[Owner]) -> bool:
         """Whether no holder or waiter blocks a queued request."""

@@ -21,9 +21,9 @@ from shardforge.shard.locks.deadlock import Edge, choose_victim, find_cycles
 from shardforge.shard.locks.locks import LockStrength, LockTable
 from shardforge.shard.locks.queue import Request
 
-REACH_WAITS: Final = 16
-REACH_HOLDERS: Final = 8
-"""The local search follows at most `REACH_WAITS` waits, and this many holders for each."""
+SEARCH_WAITS_MAX: Final = 16
+SEARCH_HOLDERS_MAX: Final = 8
+"""The local search follows at most `SEARCH_WAITS_MAX` waits, and this many holders for each."""
 
 
 class Wait:
@@ -67,7 +67,7 @@ class Wait:
         request, overtakes = self.request, self.may_overtake()
         blockers: list[TxnId] = []
         if overtakes:
-            waiters = map(self._name_of, request.queue.waiters_against(request, every=False))
+            waiters = map(self._name_of, request.queue.conflicting_waiters(request, every=False))
             # All owners without a transaction map to 0, so skip this waiter's own id to avoid an edge to itself.
             blockers += [waiter for waiter in waiters if waiter != self.txn]
         elif request.is_queued:
@@ -78,7 +78,7 @@ class Wait:
     def group(self) -> int:
         """Return an id shared by this node's waits that are blocked by the same holders, or 0."""
         request, queue = self.request, self.request.queue
-        if not request.is_queued or self.may_overtake() or queue.holds_against(request.owner, request.mode):
+        if not request.is_queued or self.may_overtake() or queue.holds_conflicting(request.owner, request.mode):
             return 0
         return queue.number << 4 | request.mode
 
@@ -170,10 +170,10 @@ class LockWaits:
         self._waits.setdefault(wait.txn, []).append(wait)
         self.begun.set()
         wait.request.queue.number = wait.request.queue.number or wait.number
-        wait.request.on_change = partial(self._suspect, wait)
-        self._suspect(wait)
+        wait.request.on_change = partial(self._search_from, wait)
+        self._search_from(wait)
 
-    def _suspect(self, wait: Wait) -> None:
+    def _search_from(self, wait: Wait) -> None:
         self.unsearched[wait.number] = self._suspects[wait.number] = wait
         if self._is_searching:
             return
@@ -181,12 +181,12 @@ class LockWaits:
         try:
             while self._suspects:
                 suspect = self._suspects.popitem()[1]
-                while self._leads_on(suspect) and (cycle := self._cycle_near(suspect.txn)):
+                while self._needs_search(suspect) and (cycle := self._cycle_near(suspect.txn)):
                     self.resolve(choose_victim(cycle), [edge.waiter for edge in cycle])
         finally:
             self._is_searching = False
 
-    def _leads_on(self, wait: Wait) -> bool:
+    def _needs_search(self, wait: Wait) -> bool:
         """Whether a deadlock search from this wait is needed.
 
         No search is needed in the common case of one blocking holder that is not itself waiting on this node.
@@ -198,13 +198,13 @@ class LockWaits:
         return bool(holder < 0 or holder in self._waits)
 
     def _cycle_near(self, start: TxnId) -> list[Edge]:
-        left = REACH_WAITS
+        waits_left = SEARCH_WAITS_MAX
 
         def edges_of(waiter: TxnId) -> list[Edge]:
-            nonlocal left
-            waits = self.of(waiter)[:left]
-            left -= len(waits)
-            return [wait.edge(REACH_HOLDERS) for wait in waits] + self.session_edges(waiter)
+            nonlocal waits_left
+            waits = self.of(waiter)[:waits_left]
+            waits_left -= len(waits)
+            return [wait.edge(SEARCH_HOLDERS_MAX) for wait in waits] + self.session_edges(waiter)
 
         return next(find_cycles([start], edges_of), [])
 
@@ -214,9 +214,9 @@ class LockWaits:
             return False
         self.unsearched.pop(wait.number, None)
         wait.request.on_change = None
-        own = self._waits[wait.txn]
-        own.remove(wait)
-        if not own:
+        txn_waits = self._waits[wait.txn]
+        txn_waits.remove(wait)
+        if not txn_waits:
             del self._waits[wait.txn]
         return True
 

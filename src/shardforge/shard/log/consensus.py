@@ -19,7 +19,7 @@ from shardforge.ids import NodeId
 from shardforge.raft.config import Config
 from shardforge.raft.log import limit_size
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
-from shardforge.raft.peer_conditions import COUNTED_US_MAX, FIRST_PROMISE_US, LONGER_US_MAX, PeerConditions
+from shardforge.raft.peer_conditions import FIRST_PROMISE_US, LONGER_US_MAX, TRUSTED_PROMISE_US_MAX, PeerConditions
 from shardforge.raft.rawnode import RawNode
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.state.command import Applied, applied_of, encode_applied
@@ -78,7 +78,7 @@ def found(engine: Engine, log: ShardLog, voters: Sequence[NodeId]) -> Applied:
 _KIND = {kind: bytes((kind,)) for kind in EntryKind}
 
 
-PROMISES_A_TIMEOUT = 3
+PROMISES_PER_TIMEOUT = 3
 """The election timeout is this many times as long as a follower's promise.
 
 A *promise* is a follower's commitment not to vote for some time after it hears from the leader. The promises of a
@@ -112,8 +112,8 @@ class Timing(NamedTuple):
     @property
     def promise_us(self) -> int:
         """How long a follower refuses to vote after hearing from its leader. It is at least two heartbeat intervals."""
-        ticks = max(self.election_ticks // PROMISES_A_TIMEOUT, 2 * self.heartbeat_ticks)
-        return min(1000 * self.tick_ms * ticks, COUNTED_US_MAX)
+        ticks = max(self.election_ticks // PROMISES_PER_TIMEOUT, 2 * self.heartbeat_ticks)
+        return min(1000 * self.tick_ms * ticks, TRUSTED_PROMISE_US_MAX)
 
     @property
     def may_skip_heartbeats(self) -> bool:
@@ -199,8 +199,8 @@ class LogReader:
         # be committed. It may also exceed the log: it is written before the entries, so a power failure may have lost
         # entries that it covers.
         commit = min(max(hard.commit, state.index), self._log.last_index)
-        known = HardState(max(hard.term, state.term), hard.vote, commit)
-        return known, self.members
+        corrected = HardState(max(hard.term, state.term), hard.vote, commit)
+        return corrected, self.members
 
     def first_index(self) -> int:
         """Return the index of the oldest retained entry."""

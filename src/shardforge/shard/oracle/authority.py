@@ -128,7 +128,7 @@ class Authority:
         state = self.state
         return state.term if state is not None and state.lease.held() else 0
 
-    async def _leased(self, *, upkeep: bool = False) -> ControllerState:
+    async def _wait_for_lease(self, *, upkeep: bool = False) -> ControllerState:
         while True:
             state = self.state
             if state is None:
@@ -162,7 +162,7 @@ class Authority:
         time.set(base_us, borrowed=borrowed)
         if jumps:
             timestamps.begin_segment(time.steady_us(), reached)
-            self._prepare(state, time.steady_us())
+            self._propose_window(state, time.steady_us())
         self._extended.send()
 
     def present(self) -> Timestamp:
@@ -195,8 +195,8 @@ class Authority:
         time_us = state.time.now_us()
         if not time_us:
             return None
-        if state.timestamps.is_low(time_us):
-            self._prepare(state, time_us)
+        if state.timestamps.needs_new_window(time_us):
+            self._propose_window(state, time_us)
         return state.timestamps.try_next(time_us)
 
     def last(self) -> Timestamp:
@@ -208,7 +208,7 @@ class Authority:
         state.lease.held()  # refreshes the lease's expiry time for the processes that read it in shared memory
         return state.timestamps.last
 
-    def try_several(self, count: int) -> list[Timestamp] | None:
+    def try_next_many(self, count: int) -> list[Timestamp] | None:
         """Like `try_next`, for `count` timestamps. The lease and the clocks are checked only once."""
         state = self.state
         found: list[Timestamp] = []
@@ -219,7 +219,7 @@ class Authority:
             found.append(allocated)
         return found
 
-    def _prepare(self, state: ControllerState, time_us: int) -> None:
+    def _propose_window(self, state: ControllerState, time_us: int) -> None:
         """Propose a new window, followed by any new segment.
 
         This order ensures that no later controller starts a segment at the same timestamp.
@@ -228,11 +228,11 @@ class Authority:
             return
         state.extending = True
         bound, segment = state.timestamps.proposed_window(time_us), state.timestamps.unrecorded
-        state.meta.propose(Window(WINDOW_ANCHOR, bound), partial(self._extend, state, bound))
+        state.meta.propose(Window(WINDOW_ANCHOR, bound), partial(self._on_window_outcome, state, bound))
         if segment is not None:
             state.meta.propose(recording(segment), partial(self._record, state, segment))
 
-    def _extend(self, state: ControllerState, bound: Timestamp, outcome: Outcome) -> None:
+    def _on_window_outcome(self, state: ControllerState, bound: Timestamp, outcome: Outcome) -> None:
         state.extending = False
         if outcome is Outcome.APPLIED:
             state.timestamps.extend(bound)
@@ -249,12 +249,12 @@ class Authority:
             return None
         if call.after:
             state.timestamps.reach(call.after, state.time.steady_us())
-        numbers = self.try_several(call.count)
+        numbers = self.try_next_many(call.count)
         return None if numbers is None else self._news(state, numbers, call)
 
     async def _allocate_later(self, call: Allocate) -> News:
         while True:
-            await self._leased()
+            await self._wait_for_lease()
             news = self._try_allocate(call)
             if news is not None:
                 return news
@@ -263,7 +263,7 @@ class Authority:
     async def reserve(self, call: Reserve) -> News:
         """Reserve a future timestamp for a bulk load, if one is available."""
         await self._allocate_later(Allocate(0, 1))  # the distance is measured from the current time
-        state = await self._leased()
+        state = await self._wait_for_lease()
         reserved = state.timestamps.reserve(call.distance_us)
         return self._news(state, [] if reserved is None else [reserved])
 
@@ -271,14 +271,14 @@ class Authority:
 
     async def join(self, call: Join) -> News:
         """Replace a node's incarnation, and respond once the roster is replicated. An excluded node is refused."""
-        state = await self._turn_to_enrol()
+        state = await self._wait_for_roster_turn()
         roster = state.meta.machine.ledger.roster
         if roster.incarnation_at(call.node) != call.former or not self._admits(call.node):
             return self._news(state, [])
         incarnation = roster.last_incarnation % INCARNATIONS_MAX + 1
         while incarnation in roster.members:
             incarnation = incarnation % INCARNATIONS_MAX + 1
-        await self._enrol(state, [call.former], {incarnation: call.node})
+        await self._change_roster(state, [call.former], {incarnation: call.node})
         return self._news(state, [incarnation])
 
     def _admits(self, node: NodeId) -> bool:
@@ -290,19 +290,19 @@ class Authority:
 
     async def leave(self, call: Leave) -> News:
         """Remove a process from the roster. A late duplicate has no effect."""
-        state = await self._turn_to_enrol()
+        state = await self._wait_for_roster_turn()
         if call.incarnation in state.meta.machine.ledger.roster.members:
-            await self._enrol(state, [call.incarnation], {})
+            await self._change_roster(state, [call.incarnation], {})
         return self._news(state, [])
 
-    async def _turn_to_enrol(self) -> ControllerState:
-        state = await self._leased()
+    async def _wait_for_roster_turn(self) -> ControllerState:
+        state = await self._wait_for_lease()
         while state.enrolling:
             await self._roster_settled.wait()
-            state = await self._leased()
+            state = await self._wait_for_lease()
         return state
 
-    async def _enrol(self, state: ControllerState, gone: list[int], new: dict[int, NodeId]) -> None:
+    async def _change_roster(self, state: ControllerState, gone: list[int], new: dict[int, NodeId]) -> None:
         before = state.meta.machine.ledger.roster
         members = {incarnation: node for incarnation, node in before.members.items() if incarnation not in gone} | new
         outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -334,7 +334,7 @@ class Authority:
 
     async def renew(self, call: Renew) -> News:
         """Renew a process's lease, unless it is overdue or excluded, and return the GC horizon."""
-        state = await self._leased(upkeep=True)
+        state = await self._wait_for_lease(upkeep=True)
         members = state.meta.machine.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS
         if overdue or call.incarnation not in members or not self._admits(members[call.incarnation]):
@@ -365,7 +365,7 @@ class Authority:
             log.warning(
                 "the processes of nodes %s are not responding, and are declared dead", [members[one] for one in dead]
             )
-            await self._enrol(state, dead, {})
+            await self._change_roster(state, dead, {})
 
     def _silence(self, state: ControllerState, incarnation: int, node: NodeId) -> float:
         """Return how long a process has been silent, including the current tick."""

@@ -71,7 +71,7 @@ class Oracle:
         self._stopped = False
         self._dated = Timestamp(0)
         """The timeline is known to be complete up to this timestamp. `last` may be later, if learned from a peer."""
-        authority.on_roster = self._learn
+        authority.on_roster = self._learn_roster
         authority.on_timeline = self._learn_timeline
 
     @property
@@ -80,7 +80,7 @@ class Oracle:
         return self.horizon.full if self._authority.state is None else self._authority.full
 
     @property
-    def awaited_from(self) -> Timestamp:
+    def pending_lower_bound(self) -> Timestamp:
         """A lower bound on every timestamp that this process will still receive."""
         return self._under_way[0].since if self._under_way else self.last
 
@@ -114,7 +114,7 @@ class Oracle:
         if timestamp > self.last:
             self.last = Timestamp(timestamp)
 
-    def _learn(self, roster: Roster) -> None:
+    def _learn_roster(self, roster: Roster) -> None:
         state = self._authority.state
         salvaged = state is not None and state.meta.group.only_copy and roster is state.meta.machine.ledger.roster
         if roster.version > self.roster.version or (salvaged and roster != self.roster):
@@ -124,11 +124,11 @@ class Oracle:
 
     async def ask(self, call: Call[News]) -> Sequence[int]:
         """Call the controller, update the cached state from its response, and return the response's numbers."""
-        news = await self._news(call)
+        news = await self._call_controller(call)
         self._take(news)
         return news.numbers
 
-    async def _news(self, call: Call[News]) -> News:
+    async def _call_controller(self, call: Call[News]) -> News:
         # Bypass the shard client, because the meta shard's own tenure needs a timestamp to start.
         if self._authority.state is not None and isinstance(call, Allocate):
             with suppress(MovedError):
@@ -143,7 +143,7 @@ class Oracle:
         if news.segments is not None and news.last > self._dated:
             self._dated = news.last
         if news.roster is not None:
-            self._learn(news.roster)
+            self._learn_roster(news.roster)
         if news.horizon is not None:
             self.horizon = news.horizon
 
@@ -168,7 +168,7 @@ class Oracle:
 
         When `reply` is called, `roster` is at least as new as those timestamps.
         """
-        found = self._authority.try_several(count)
+        found = self._authority.try_next_many(count)
         if found is not None:
             self.last = found[-1]
             reply(found)
@@ -198,7 +198,7 @@ class Oracle:
             request.awaited = self._client.router.shard_of(META_START).call(call, reply)
         else:  # this process is the controller, and is waiting for its lease or the next window
             later: Later[News] = Later()
-            later.settle_by(self._tasks.spawn(self._news(call)))
+            later.settle_by(self._tasks.spawn(self._call_controller(call)))
             request.awaited = later.then(reply)
 
     def _answered(self, request: _Request, news: News | DatabaseError) -> None:

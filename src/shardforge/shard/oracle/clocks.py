@@ -68,7 +68,7 @@ def reference(readings: Collection[Reading], jurors: int, running_us: int | None
     return best
 
 
-def offset_in_words(offset: int) -> str:
+def format_offset(offset: int) -> str:
     """Format an offset for people, such as "48.0 h ahead"."""
     seconds = abs(offset) / 1e6
     size = f"{seconds / 3600:.1f} h" if seconds >= 3600 else f"{seconds:.1f} s"

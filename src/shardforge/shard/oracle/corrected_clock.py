@@ -27,7 +27,7 @@ class CorrectedClock:
         self._wall_us: Callable[[], int] = machine.wall_us
         self._base_us: int | None = None
         """The cluster's time minus the monotonic clock, or None if only the machine's time is used."""
-        self._right_us = 0
+        self._last_verified_us = 0
         """The last reading of the machine's clock that agreed with the cluster's time."""
 
     def follow(self, right: Reading) -> None:
@@ -37,7 +37,7 @@ class CorrectedClock:
         """
         base_us = base_of(self.machine) if self._base_us is None else self._base_us
         self._base_us = base_us if abs(offset_us(right, base_us)) <= JUMP_US else (right.low_us + right.high_us) // 2
-        self._right_us = 0
+        self._last_verified_us = 0
 
     def follow_machine(self) -> None:
         """Report the machine's time unconditionally, until the next `follow`."""
@@ -46,10 +46,10 @@ class CorrectedClock:
     def wall_us(self) -> int:
         """Microseconds since 1970-01-01 UTC."""
         wall_us = self._wall_us()
-        if 0 < wall_us - self._right_us < UNCHECKED_US:  # reading a second clock would slow a point read by 3 %
+        if 0 < wall_us - self._last_verified_us < UNCHECKED_US:  # reading a second clock would slow a point read by 3 %
             return wall_us
         now_us = self.corrected(wall_us, self.monotonic_ns())
-        self._right_us = wall_us if now_us == wall_us else 0
+        self._last_verified_us = wall_us if now_us == wall_us else 0
         return now_us
 
     def corrected(self, wall_us: int, monotonic_ns: int) -> int:

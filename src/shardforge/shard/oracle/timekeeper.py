@@ -30,9 +30,9 @@ from shardforge.shard.oracle.clocks import (
     TOLERANCE_US,
     Reading,
     agree,
+    format_offset,
     has_majority,
     is_far,
-    offset_in_words,
     offset_us,
     reference,
 )
@@ -43,7 +43,7 @@ from shardforge.shard.timeline.timeline import SLOWNESS
 
 ROUND_SECONDS: Final = 1.0
 AGAIN_SECONDS: Final = 0.02
-ALONE_NS: Final = 1_500_000_000
+MAJORITY_WAIT_NS: Final = 1_500_000_000
 """After waiting this long for a majority of the clock readings, the controller sets the time from a minority.
 
 Raft traffic is routed around broken links, but these RPCs are not.
@@ -56,7 +56,7 @@ timestamp.
 """
 HAND_OVERS_MAX: Final = 3
 """After this many consecutive leadership transfers have failed or come back, the controller keeps its role."""
-STAY_NS: Final = 60 * 10**9
+TRANSFER_COOLDOWN_NS: Final = 60 * 10**9
 """How long the controller then waits before it tries another transfer."""
 READINGS_MAX: Final = 4
 """The maximum number of times a starting node reads the cluster's time to get a reading that is precise enough."""
@@ -122,9 +122,9 @@ class Timekeeper:
         """The correct base for each node, kept until it is sent to that node."""
         self._waiting_since_ns: int | None = None
         """When timestamp allocation started waiting because too few voters responded."""
-        self._hand_overs = 0
-        self._handed_over_ns = 0
-        calls.answer(READ_CLOCK, self._on_question)
+        self._transfers = 0
+        self._last_transfer_ns = 0
+        calls.answer(READ_CLOCK, self._on_read_clock)
 
     # ---- this node's clock -----------------------------------------------------------------------
 
@@ -158,7 +158,7 @@ class Timekeeper:
         time_us = self._oracle.timeline.time_of(timestamp)
         return Reading(time_us - self._clock.monotonic_ns() // 1000, time_us - asked_us)
 
-    async def _on_question(self, question: ClockQuestion) -> ClockAnswer:
+    async def _on_read_clock(self, question: ClockQuestion) -> ClockAnswer:
         # A result computed for an earlier process may refer to the monotonic clock from before a reboot.
         if question.right_base_us is not None and self._has_answered:
             self._learn(question.right_base_us, question.right_range_us)
@@ -189,7 +189,7 @@ class Timekeeper:
         if self._pause:
             await self._authority.time_wanted.wait(self._pause)
         elif self._pause is None and not await self._authority.time_wanted.wait(ROUND_SECONDS):
-            self._hand_overs = 0
+            self._transfers = 0
 
     async def _compare(self, state: ControllerState) -> float:
         """Run one round of comparison, and return the seconds until the next."""
@@ -232,21 +232,21 @@ class Timekeeper:
         now_ns = self._clock.monotonic_ns()
         if self._waiting_since_ns is None:
             self._waiting_since_ns = now_ns
-        return now_ns - self._waiting_since_ns > ALONE_NS
+        return now_ns - self._waiting_since_ns > MAJORITY_WAIT_NS
 
-    async def _ask(self, node: NodeId, question: ClockQuestion, heard: dict[NodeId, _Heard]) -> None:
-        asked_us = self._clock.monotonic_ns() // 1000
+    async def _ask(self, node: NodeId, question: ClockQuestion, responses: dict[NodeId, _Heard]) -> None:
+        sent_us = self._clock.monotonic_ns() // 1000
         answer = await self._calls.to(node, READ_CLOCK, question)
-        answered_us = self._clock.monotonic_ns() // 1000
+        received_us = self._clock.monotonic_ns() // 1000
         # A slower reading would be so wide that it agrees with any clock.
-        if answered_us - asked_us <= READ_CLOCK.seconds * 1e6:
+        if received_us - sent_us <= READ_CLOCK.seconds * 1e6:
             time_us = answer.monotonic_us + answer.base_us
-            heard[node] = _Heard(Reading(time_us - answered_us, time_us - asked_us, answer.steady), answer.base_us)
+            responses[node] = _Heard(Reading(time_us - received_us, time_us - sent_us, answer.steady), answer.base_us)
 
-    def _readings(self, heard: Mapping[NodeId, _Heard], jurors: Collection[NodeId]) -> dict[NodeId, Reading]:
+    def _readings(self, responses: Mapping[NodeId, _Heard], jurors: Collection[NodeId]) -> dict[NodeId, Reading]:
         """Return the jurors' readings, with a fresh one for this node."""
         base_us = base_of(self._clock)
-        readings = {node: one.reading for node, one in heard.items() if node in jurors}
+        readings = {node: one.reading for node, one in responses.items() if node in jurors}
         return readings | {self._host.node: Reading(base_us, base_us, self._is_steady)}
 
     def _recorded_us(self, state: ControllerState) -> int:
@@ -257,27 +257,27 @@ class Timekeeper:
         recorded_us = state.timeline.time_of(state.timestamps.window) - SLOWNESS * WINDOW_US
         return recorded_us - self._clock.monotonic_ns() // 1000
 
-    def _judge(self, heard: Mapping[NodeId, _Heard], base_us: int, others: Collection[NodeId]) -> None:
+    def _judge(self, responses: Mapping[NodeId, _Heard], base_us: int, others: Collection[NodeId]) -> None:
         """Record each clock's offset from the cluster's time. A node that did not respond keeps its previous offset."""
         self._learn(base_us)
         offsets = {node: offset for node, offset in self.offsets.items() if node in others}
-        for node, (reading, its_base_us) in heard.items():
+        for node, (reading, node_base_us) in responses.items():
             offset, was_far = offset_us(reading, base_us), is_far(offsets.get(node, 0))
             if not is_far(offset) and _width_us(reading) > TOLERANCE_US:
                 continue  # a response this slow cannot prove that the clock is right
             if is_far(offset) != was_far:
                 _tell(f"node {node}", offset)
-            right_range_us = its_base_us + base_us - reading.high_us, its_base_us + base_us - reading.low_us
-            offsets[node], self._verdicts[node] = offset, ClockQuestion(its_base_us - offset, right_range_us)
+            right_range_us = node_base_us + base_us - reading.high_us, node_base_us + base_us - reading.low_us
+            offsets[node], self._verdicts[node] = offset, ClockQuestion(node_base_us - offset, right_range_us)
         self.offsets = offsets | {self._host.node: self.offset_us}
 
     def _hand_over(self, state: ControllerState, heirs: Sequence[NodeId]) -> bool:
         """Stop allocating timestamps and transfer leadership to another voter. Return False if that is futile."""
         now_ns = self._clock.monotonic_ns()
-        if not heirs or (self._hand_overs >= HAND_OVERS_MAX and now_ns - self._handed_over_ns < STAY_NS):
+        if not heirs or (self._transfers >= HAND_OVERS_MAX and now_ns - self._last_transfer_ns < TRANSFER_COOLDOWN_NS):
             return False
-        heir = heirs[self._hand_overs % len(heirs)]
-        self._hand_overs, self._handed_over_ns = self._hand_overs + 1, now_ns
+        heir = heirs[self._transfers % len(heirs)]
+        self._transfers, self._last_transfer_ns = self._transfers + 1, now_ns
         log.warning("transferring the controller role to node %d, because the clock of this node is wrong", heir)
         state.time.usable = False
         state.meta.group.hand_over(heir)
@@ -293,15 +293,15 @@ def _is_settled(readings: Collection[Reading], jurors: int) -> bool:
     return len(readings) == jurors or any(has_majority(one, readings, jurors) for one in readings)
 
 
-def _borrowed_base(right: Reading, running_us: int | None) -> int:
+def _borrowed_base(reference_reading: Reading, running_us: int | None) -> int:
     """Return the base of another node's clock, keeping the current base if the difference is only jitter."""
-    if running_us is not None and abs(offset_us(right, running_us)) <= JUMP_US:
+    if running_us is not None and abs(offset_us(reference_reading, running_us)) <= JUMP_US:
         return running_us
-    return (right.low_us + right.high_us) // 2
+    return (reference_reading.low_us + reference_reading.high_us) // 2
 
 
 def _tell(whose: str, offset: int) -> None:
     if is_far(offset):
-        log.warning("the clock of %s is wrong: it is %s", whose, offset_in_words(offset))
+        log.warning("the clock of %s is wrong: it is %s", whose, format_offset(offset))
     else:
         log.info("the clock of %s is right again", whose)

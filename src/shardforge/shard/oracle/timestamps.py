@@ -92,11 +92,11 @@ class TimestampOracle:
 
         Return None if another reservation is outstanding, or if the timestamp would be beyond the window.
         """
-        wanted = Timestamp(self._last + distance_us)
-        if self._reserved > self._last or wanted > self._window:
+        target = Timestamp(self._last + distance_us)
+        if self._reserved > self._last or target > self._window:
             return None
-        self._reserved = wanted
-        return wanted
+        self._reserved = target
+        return target
 
     def reach(self, reserved: Timestamp, time_us: int) -> None:
         """Ensure that future timestamps are above `reserved`.
@@ -108,7 +108,7 @@ class TimestampOracle:
             self.begin_segment(time_us, wanted)
         self._advance(max(self._last, wanted))
 
-    def is_low(self, time_us: int) -> bool:
+    def needs_new_window(self, time_us: int) -> bool:
         """Whether a new window should be proposed now, so that no allocation has to wait for it."""
         return self.unrecorded is not None or self.position(time_us) > self._window - WINDOW_US // 2
 

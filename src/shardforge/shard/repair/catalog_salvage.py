@@ -23,7 +23,7 @@ from shardforge.storage.engines import Engines
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.past_damage import read_past
 
-_PAIRS_AT_ONCE = 1000
+_BATCH_PAIRS = 1000
 NO_CATALOG = "No data is accessible without the catalog. Restore a backup into a new data directory: shardforge restore"
 
 
@@ -33,7 +33,7 @@ def rebuild_catalog(
     node: NodeId,
     old: Engine | None,
     lacks_files: bool,
-    said: str,
+    damage_text: str,
     log: ShardLog | None,
     engines: Engines,
     wall_us: int,
@@ -41,7 +41,7 @@ def rebuild_catalog(
     """Return a rebuilt engine, and whether any data was lost. Blocks. Raises DamageError if no source is usable.
 
     `old` is the corrupt engine, if it could be opened. `lacks_files` is true if it was opened without some of its
-    files. `said` describes the corruption.
+    files. `damage_text` describes the corruption.
     """
     folder = directory.shard(shard.id).path
     copy = read_copy(directory.files, folder)
@@ -50,14 +50,14 @@ def rebuild_catalog(
     engine = engines.open(engines.new_folder(folder))
     try:
         lost = _fill(engine, old, lacks_files, copy)
-        known = applied_of(engine)  # the engine must record the entry from which to replay the log
-        if copy is not None and known.index != copy.entry:
+        applied = applied_of(engine)  # the engine must record the entry from which to replay the log
+        if copy is not None and applied.index != copy.entry:
             term = None if log is None else log.term(copy.entry)
-            engine.write([mvcc.put_applied(encode_applied(Applied(copy.entry, term or known.term)))])
-        elif copy is None and not known.index:
+            engine.write([mvcc.put_applied(encode_applied(Applied(copy.entry, term or applied.term)))])
+        elif copy is None and not applied.index:
             if log is None:
-                raise DamageError(said, hint=NO_CATALOG)
-            put_own_records(engine, shard, node, log, wall_us)
+                raise DamageError(damage_text, hint=NO_CATALOG)
+            recreate_metadata(engine, shard, node, log, wall_us)
     except BaseException:
         engine.close()
         raise
@@ -83,13 +83,13 @@ def _take(engine: Engine, old: Engine, start: bytes, end: bytes) -> bool:
     """Copy the readable part of a span from the corrupt engine. Return whether any of it was unreadable."""
     lost = False
     while start < end:
-        pairs, gap, start = read_past(lambda key: old.scan(key, end), start, end, _PAIRS_AT_ONCE)
+        pairs, gap, start = read_past(lambda key: old.scan(key, end), start, end, _BATCH_PAIRS)
         engine.write(pairs)
         lost = lost or gap is not None
     return lost
 
 
-def put_own_records(engine: Engine, shard: ShardDescriptor, node: NodeId, log: ShardLog, wall_us: int) -> None:
+def recreate_metadata(engine: Engine, shard: ShardDescriptor, node: NodeId, log: ShardLog, wall_us: int) -> None:
     """Recreate the shard's metadata, and mark the whole log as applied, since its real applied index is lost."""
     last = log.last_index
     engine.delete_span(*mvcc.DIRT)  # the whole shard then counts as dirty

@@ -25,8 +25,8 @@ import msgspec
 from shardforge.ids import META_SHARD, NodeId, Timestamp
 from shardforge.shard.log.consensus import FIRST, found, membership_of
 from shardforge.shard.log.log import Entry, ShardLog
-from shardforge.shard.repair.catalog_salvage import put_own_records, rebuild_catalog
-from shardforge.shard.repair.survivor import NORMAL, commands_in, go_on_alone
+from shardforge.shard.repair.catalog_salvage import rebuild_catalog, recreate_metadata
+from shardforge.shard.repair.survivor import NORMAL, commands_in, force_single_voter
 from shardforge.shard.snapshot.transfer import END, START
 from shardforge.shard.state.command import (
     WINDOW_ANCHOR,
@@ -57,7 +57,7 @@ from shardforge.storage.wal.log import RaftLog
 from shardforge.storage.wal.recovery import has_segments
 from shardforge.storage.wal.salvage import SalvagedLog, rewrite_log
 
-WRITES_KEPT: Final = 1000
+SAVED_WRITES_MAX: Final = 1000
 """The maximum number of writes of lost commits that are saved for operators."""
 AHEAD_US: Final = 60_000_000
 """How far ahead of the current time the oracle's upper bound is set after the meta shard's log was corrupt.
@@ -86,41 +86,41 @@ def open_salvaged(
     node: NodeId,
     engines: Engines,
     wall_us: int,
-    kept: bool,
-    note: Callable[[Loss], None],
+    is_read_only: bool,
+    record_loss: Callable[[Loss], None],
 ) -> tuple[Engine, ShardLog]:
     """Salvage and open a shard that has no other replica. Blocks.
 
-    `path` is the engine's folder. If `kept` is true, the shard is already read-only and its files must not be
-    rewritten. `note` is called with the loss before anything is repaired, because a later start could no longer detect
-    the loss from the files.
+    `path` is the engine's folder. If `is_read_only` is true, the shard is already read-only and its files must not be
+    rewritten. `record_loss` is called with the loss before anything is repaired, because a later start could no longer
+    detect the loss from the files.
 
     Raises: DamageError if nothing can be salvaged.
     """
     wal = directory.shard(shard.id).wal
     had_log = has_segments(directory.files, wal)
-    log = _whole_log(directory.files, wal) if had_log else None
+    log = _open_intact_log(directory.files, wal) if had_log else None
     # An empty log also counts as gone, because an earlier attempt to open the shard created it.
     is_log_gone = not had_log or (log is not None and not log.last_index)
-    engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, kept, log, is_log_gone)
-    note(loss)
+    engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, is_read_only, log, is_log_gone)
+    record_loss(loss)
     if (folder := engines.folder_of(engine)).name != path.name:
         directory.use_folder(folder)
-    if not _has_own_records(engine, shard):
+    if not _has_readable_metadata(engine, shard):
         assert log is not None, "without one, nothing can be had of such files"
-        put_own_records(engine, shard, node, log, wall_us)
+        recreate_metadata(engine, shard, node, log, wall_us)
     applied = applied_of(engine)
     if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
         log.close()  # the log does not connect to the engine's state
         log = None
     window: list[Command] = []
     if log is None:
-        directory.keep_damaged(shard.id, wal, "The log could not be read")
+        directory.preserve_damaged(shard.id, wal, "The log could not be read")
         base = applied if applied.index else Applied(FIRST, FIRST)
         lost, writes, rewrite = _salvage_log(directory.files, wal, engine, base)
         if is_log_gone:
             lost = f"{'the last' if applied.index else 'all'} commits, as its files are gone"
-        note(loss._replace(commits=", and ".join(filter(None, (loss.commits, lost))), writes=writes))
+        record_loss(loss._replace(commits=", and ".join(filter(None, (loss.commits, lost))), writes=writes))
         rewrite()
         log = RaftLog.open(wal, directory.files)
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
@@ -128,7 +128,7 @@ def open_salvaged(
         if shard.id == META_SHARD:
             window.append(Window(WINDOW_ANCHOR, Timestamp(_timestamp_at(engine, wall_us) + AHEAD_US)))
     found(engine, log, (node,))
-    go_on_alone(engine, log, node, window)
+    force_single_voter(engine, log, node, window)
     return engine, log
 
 
@@ -139,26 +139,26 @@ def _salvage_engine(
     node: NodeId,
     engines: Engines,
     wall_us: int,
-    kept: bool,
+    is_read_only: bool,
     log: ShardLog | None,
     is_log_gone: bool,
 ) -> tuple[Engine, Loss]:
     """Return an engine with the salvageable data, and what was lost. The caller must install a rebuilt engine."""
     damage = commits = ""
-    engine, said = _whole_engine(path, shard, engines, kept)
+    engine, damage_text = _open_intact_engine(path, shard, engines, is_read_only)
     if engine is None and log is not None and log.base_index <= FIRST <= log.last_index and shard.epoch == 1:
-        directory.keep_damaged(shard.id, path, "Its engine could not be opened")
+        directory.preserve_damaged(shard.id, path, "Its engine could not be opened")
         engine = engines.open(engines.new_folder(path.parent))
         found(engine, log, (node,))
         engine.flush()
         directory.repaired.append(f"shard {shard.id}: data files were damaged, and were rebuilt from its log")
     elif engine is None and shard.id == META_SHARD:
-        engine, damage = _catalog(directory, path, shard, node, said, log, engines, wall_us)
+        engine, damage = _catalog(directory, path, shard, node, damage_text, log, engines, wall_us)
     elif engine is None:
-        engine, damage, lacking = _damaged_engine(directory, path, shard, said, engines)
-        if lacking:
-            commits = f"the commits in {', '.join(lacking)}, as the MANIFEST is damaged too"
-        if not _has_own_records(engine, shard):
+        engine, damage, missing_files = _open_damaged_engine(directory, path, shard, damage_text, engines)
+        if missing_files:
+            commits = f"the commits in {', '.join(missing_files)}, as the MANIFEST is damaged too"
+        if not _has_readable_metadata(engine, shard):
             if log is None:
                 engine.close()
                 raise DamageError(damage)
@@ -166,9 +166,9 @@ def _salvage_engine(
     elif not applied_of(engine).index:  # the engine was never flushed, or its files are gone
         if shard.id == META_SHARD and (is_log_gone or (log is not None and log.base_index > FIRST)):
             engine.close()
-            said = f'the files of "{path}" are gone'
-            engine, lacks_some = rebuild_catalog(directory, shard, node, None, True, said, log, engines, wall_us)
-            damage = _catalog_damage(directory, said, is_lost=lacks_some)
+            damage_text = f'the files of "{path}" are gone'
+            engine, lacks_some = rebuild_catalog(directory, shard, node, None, True, damage_text, log, engines, wall_us)
+            damage = _catalog_damage(directory, damage_text, is_lost=lacks_some)
         elif is_log_gone:
             damage = "its log and its data files are gone"
         elif shard.epoch > 1:
@@ -185,14 +185,14 @@ def _timestamp_at(meta: Engine, wall_us: int) -> int:
         return wall_us
 
 
-def _whole_log(files: Files, folder: Path) -> RaftLog | None:
+def _open_intact_log(files: Files, folder: Path) -> RaftLog | None:
     try:
         return RaftLog.open(folder, files)
     except DamageError:
         return None
 
 
-def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bool) -> tuple[Engine | None, str]:
+def _open_intact_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bool) -> tuple[Engine | None, str]:
     """Open and check the engine. Return it if the checks pass, or else None and a description of the problem.
 
     The catalog is read in full, because a single node needs all of it.
@@ -201,20 +201,20 @@ def _whole_engine(path: Path, shard: ShardDescriptor, engines: Engines, kept: bo
         engine = engines.open(path, damaged=kept)
     except DamageError as damage:
         return None, damage.message
-    said = "the shard's metadata cannot be read"
-    if _has_own_records(engine, shard):
+    damage_text = "the shard's metadata cannot be read"
+    if _has_readable_metadata(engine, shard):
         if shard.id != META_SHARD:
             return engine, ""
         try:
             read_everything(engine)
         except DamageError as damage:
-            said = damage.message
+            damage_text = damage.message
         else:
             return engine, ""
     elif engine.damage is not None:  # this error names the corrupt file
-        said = engine.damage.message
+        damage_text = engine.damage.message
     engine.close()
-    return None, said
+    return None, damage_text
 
 
 def read_everything(engine: Engine) -> None:
@@ -228,7 +228,7 @@ def _catalog(
     path: Path,
     shard: ShardDescriptor,
     node: NodeId,
-    said: str,
+    damage_text: str,
     log: ShardLog | None,
     engines: Engines,
     wall_us: int,
@@ -237,15 +237,15 @@ def _catalog(
     old: Engine | None = None
     lacking: list[str] = []
     try:
-        old, said, lacking = _damaged_engine(directory, path, shard, said, engines)
+        old, damage_text, lacking = _open_damaged_engine(directory, path, shard, damage_text, engines)
     except DamageError as damage:
-        said = damage.message
+        damage_text = damage.message
     try:
-        engine, lost = rebuild_catalog(directory, shard, node, old, bool(lacking), said, log, engines, wall_us)
+        engine, lost = rebuild_catalog(directory, shard, node, old, bool(lacking), damage_text, log, engines, wall_us)
     finally:
         if old is not None:
             old.close()
-    return engine, _catalog_damage(directory, said, is_lost=lost)
+    return engine, _catalog_damage(directory, damage_text, is_lost=lost)
 
 
 def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> str:
@@ -256,28 +256,28 @@ def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> st
     return ""
 
 
-def _damaged_engine(
-    directory: DataDirectory, path: Path, shard: ShardDescriptor, said: str, engines: Engines
+def _open_damaged_engine(
+    directory: DataDirectory, path: Path, shard: ShardDescriptor, damage_text: str, engines: Engines
 ) -> tuple[Engine, str, list[str]]:
     """Open an engine on corrupt files. Also return a description of the problem, and the files silently omitted.
 
     The original files are preserved in `damaged/`.
     """
-    directory.keep_damaged(shard.id, path, said)
+    directory.preserve_damaged(shard.id, path, damage_text)
     try:
-        return engines.open(path, damaged=True), said, []
+        return engines.open(path, damaged=True), damage_text, []
     except DamageError:
         pass
     folder = engines.new_folder(path.parent)
     try:
-        lacking = engines.make_manifest(path, folder)
+        missing_files = engines.make_manifest(path, folder)
     except DamageError as error:
-        raise DamageError(f"{said}; and it cannot be rebuilt: {error.message}") from error
-    said += ". It was rebuilt from the data files, so recently deleted rows may have reappeared"
-    return engines.open(folder, damaged=True), said, lacking
+        raise DamageError(f"{damage_text}; and it cannot be rebuilt: {error.message}") from error
+    damage_text += ". It was rebuilt from the data files, so recently deleted rows may have reappeared"
+    return engines.open(folder, damaged=True), damage_text, missing_files
 
 
-def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
+def _has_readable_metadata(engine: Engine, shard: ShardDescriptor) -> bool:
     """Whether the shard's metadata, such as its applied index and membership, is readable from the engine."""
     try:
         applied_of(engine)
@@ -315,7 +315,7 @@ def _salvage_log(
     if remains.cut_off:
         lost += f"{', and ' if lost else ''}the last commits, as its end cannot be read"
     writes = [write for payload in remains.damaged for write in _writes_in(payload, applied.index)]
-    return lost, writes[:WRITES_KEPT] if lost else [], rewrite
+    return lost, writes[:SAVED_WRITES_MAX] if lost else [], rewrite
 
 
 def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
@@ -325,7 +325,7 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
     for at, (index, term, data) in enumerate(entries):
         if data[:1] != NORMAL or data == NORMAL:
             continue
-        commands, whole = decode(data[1:]), []
+        commands, intact = decode(data[1:]), []
         for command in commands:
             if isinstance(command, Piece):
                 pieces.add((command.first, command.number))
@@ -335,9 +335,9 @@ def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
             ):
                 torn += 1
             else:
-                whole.append(command)
-        if len(whole) < len(commands):
-            entries[at] = index, term, NORMAL + encode(whole)
+                intact.append(command)
+        if len(intact) < len(commands):
+            entries[at] = index, term, NORMAL + encode(intact)
     return torn
 
 

@@ -1,7 +1,7 @@
 """Inspects a surviving replica, and makes it the only voter after its group's majority is permanently lost.
 
 This works on the files of a stopped replica. `extent_of` shows which of several survivors is the most up to date, and
-`go_on_alone` rewrites that replica's membership.
+`force_single_voter` rewrites that replica's membership.
 
 Every entry in its log is then treated as committed, whether or not a majority had it, because no other replica is left
 to contradict it. Unapplied membership changes would bring the lost members back, so they are replaced by no-ops.
@@ -38,7 +38,7 @@ from shardforge.shard.state.command import (
 from shardforge.storage import change_notes, mvcc
 from shardforge.storage.engine import Engine
 
-LOOKED_AT: Final = 10_000
+SEARCHED_ENTRIES: Final = 10_000
 """The number of entries at the end of the log that are searched for commits."""
 NORMAL: Final = bytes((EntryKind.NORMAL,))
 
@@ -76,7 +76,7 @@ def extent_of(engine: Engine, log: ShardLog) -> Extent:
 
 def _newest(log: ShardLog) -> Timestamp:
     """Return the highest commit timestamp near the end of the log. Commits are not necessarily in timestamp order."""
-    first = max(log.base_index + 1, log.last_index + 1 - LOOKED_AT)
+    first = max(log.base_index + 1, log.last_index + 1 - SEARCHED_ENTRIES)
     found = Timestamp(0)
     for start in range(first, log.last_index + 1, 1000):
         for _, _, data in log.read(start, min(start + 1000, log.last_index + 1)):
@@ -125,8 +125,8 @@ def commands_in(data: bytes) -> Iterator[Command]:
             yield one.command if isinstance(one, Assemble) else one
 
 
-def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Command] = ()) -> None:
-    """Durably make `node` the only voter of the replica's group, and append the commands `then` to its log.
+def force_single_voter(engine: Engine, log: ShardLog, node: NodeId, extra_commands: Sequence[Command] = ()) -> None:
+    """Durably make `node` the only voter of the replica's group, and append the commands `extra_commands` to its log.
 
     This blocks. It is safe to repeat after a crash.
     """
@@ -140,9 +140,9 @@ def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Comm
     hard = log.hard_state
     new_term = max(hard.term, applied.term) + 1
     log.set_hard_state(new_term, 0, min(hard.commit, log.last_index))
-    if then:
-        log.append([(log.last_index + 1, new_term, NORMAL + encode(then))])
+    if extra_commands:
+        log.append([(log.last_index + 1, new_term, NORMAL + encode(extra_commands))])
     log.sync()
-    alone = mvcc.put_membership(encode_membership(ConfState(voters=(node,))))
-    engine.write([alone, change_notes.give_up(), terms.give_up(hard.term + 1)])
+    membership = mvcc.put_membership(encode_membership(ConfState(voters=(node,))))
+    engine.write([membership, change_notes.give_up(), terms.give_up(hard.term + 1)])
     engine.flush()

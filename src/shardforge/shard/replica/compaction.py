@@ -27,13 +27,13 @@ from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import Bounds
 from shardforge.scheduler.waiting import cancel_all, spawn
-from shardforge.shard.disk.full_disk import lacks_room
+from shardforge.shard.disk.full_disk import is_out_of_space
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.storage.removed_keys import RemovedKeys
 
 AGAIN_SECONDS: Final = 1.0
-REST: Final = 4
+COOLDOWN_FACTOR: Final = 4
 """After a compaction, the next non-urgent one is delayed by this multiple of its duration."""
 WORTHWHILE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_BYTES", 8 << 20, small=2000)
 """An engine whose files are smaller than this in total is compacted only if the disk is short of space."""
@@ -41,10 +41,10 @@ WORTHWHILE_IDLE_BYTES: Final = limits.declare(__name__, "WORTHWHILE_IDLE_BYTES",
 """A lower threshold for a shard that is idle after garbage collection. Hundreds of small shards add up."""
 MANY_KEYS: Final = limits.declare(__name__, "MANY_KEYS", 10_000, small=10)
 """Skipping this many tombstones takes a scan milliseconds."""
-BYTES_A_KEY: Final = 4096
+BYTES_PER_KEY: Final = 4096
 """An idle shard may rewrite this many bytes per removed key, which bounds compaction cost relative to writes."""
-DEAD_PART: Final = 8
-"""Cleared spans are not compacted while they make up less than 1/DEAD_PART of the files' bytes.
+DEAD_DIVISOR: Final = 8
+"""Cleared spans are not compacted while they make up less than 1/DEAD_DIVISOR of the files' bytes.
 
 However small a span is, compacting it rewrites every file that it overlaps.
 """
@@ -70,20 +70,20 @@ class Compactor:
         self._clock = context.clock
         self._failed = failed
         self._wanted: list[Bounds] = []
-        self._emptied: list[Bounds] = []
+        self._unmeasured: list[Bounds] = []
         """The cleared spans whose size has not been measured yet."""
         self._dead: dict[Bounds, int] = {}
         """The cleared spans that are waiting for compaction, with the bytes that each occupies in the files."""
         self._task: asyncio.Task[None] | None = None
         self._compacting = False
-        self._rest_until_ns = 0
-        self._looked = False
+        self._cooldown_until_ns = 0
+        self._counts_recovered = False
         self._applied = 0
         self._removed = 0
         self._removed_spans: dict[bytes, Bounds] = {}
         """The smallest and the largest removed engine key, by first byte (versions, intents and so on)."""
         self._sample = RemovedKeys()
-        self._unjudged = 0
+        self._removed_since_check = 0
         """The number of keys removed since the last search for files dense with tombstones."""
         self._wants_dense = False
 
@@ -95,7 +95,7 @@ class Compactor:
     @property
     def has_caught_up(self) -> bool:
         """Whether nearly all removed keys have been compacted away, or are too sparse to be worth it."""
-        return self._unjudged < MANY_KEYS and not self.busy
+        return self._removed_since_check < MANY_KEYS and not self.busy
 
     def want(self, spans: Sequence[Bounds]) -> None:
         """Schedule a background compaction of engine spans."""
@@ -104,16 +104,16 @@ class Compactor:
 
     def cleared(self, spans: Sequence[Bounds]) -> None:
         """Record that engine spans were cleared, and start a flush, because their range tombstones slow down reads."""
-        self._emptied += spans
+        self._unmeasured += spans
         self._begin()
 
     def installed(self) -> None:
         """Record that a snapshot has replaced the engine. Its files include whatever the sender had not compacted."""
-        self._looked = False
+        self._counts_recovered = False
         self.cleared(self._machine.outside)
 
     def _has_work(self) -> bool:
-        return self._wants_dense or bool(self._wanted or self._emptied)
+        return self._wants_dense or bool(self._wanted or self._unmeasured)
 
     def _begin(self) -> None:
         if self._has_work() and not self.busy:
@@ -124,37 +124,37 @@ class Compactor:
         kind = keys[0][:1]
         low, high = self._removed_spans.get(kind, (keys[0], keys[0]))
         self._removed += len(keys)
-        self._unjudged += len(keys)
+        self._removed_since_check += len(keys)
         self._sample.add(keys)
         self._removed_spans[kind] = min(low, *keys), max(high, *keys)
 
     async def tick(self, *, lacks_space: bool) -> None:
         """Schedule the compactions that are due. Raises DatabaseError."""
-        if not self._looked:
-            self._looked = True
-            await self._recall()
+        if not self._counts_recovered:
+            self._counts_recovered = True
+            await self._recover_counts()
         if lacks_space:
-            self._want_dead()
+            self._schedule_dead()
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
         if not self._removed or self.busy:
             return
         figure, collected = self._machine.figure, _VERSIONS in self._removed_spans
-        ended, size = idle and collected, figure("sst_bytes")
-        worthwhile = size > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
+        is_idle_after_gc, size = idle and collected, figure("sst_bytes")
+        worthwhile = size > (WORTHWHILE_IDLE_BYTES if is_idle_after_gc else WORTHWHILE_BYTES)
         much = worthwhile and 2 * self._removed > figure("keys_estimate")
-        if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
+        if self._clock.monotonic_ns() < self._cooldown_until_ns and not (is_idle_after_gc and much):
             return
         if much and collected and not lacks_space:  # intents of deletions have no values, so they were not counted
             self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
-        cheap = ended and worthwhile and size <= BYTES_A_KEY * self._removed
+        cheap = is_idle_after_gc and worthwhile and size <= BYTES_PER_KEY * self._removed
         if much or cheap or lacks_space:
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
-            self._removed, self._removed_spans, self._sample, self._unjudged = 0, {}, RemovedKeys(), 0
-        elif idle and self._unjudged >= MANY_KEYS:
+            self._removed, self._removed_spans, self._sample, self._removed_since_check = 0, {}, RemovedKeys(), 0
+        elif idle and self._removed_since_check >= MANY_KEYS:
             self._wants_dense = True
             self._begin()
 
-    async def _recall(self) -> None:
+    async def _recover_counts(self) -> None:
         """Recover the counts of what was removed before this engine was opened."""
         engine = self._machine.engine
         found = await self._blocking.run(engine.removals)
@@ -162,7 +162,7 @@ class Compactor:
         self.cleared(found.spans)
         if found.keys:
             self._removed = max(self._removed, found.keys)  # Log replay may have counted some of the same keys again.
-            self._unjudged = self._removed
+            self._removed_since_check = self._removed
             low, high = self._removed_spans.get(_VERSIONS, found.around_keys)
             self._removed_spans[_VERSIONS] = min(low, found.around_keys[0]), max(high, found.around_keys[1])
 
@@ -171,21 +171,21 @@ class Compactor:
             began = self._clock.monotonic_ns()
             failure = await self._step()
             now = self._clock.monotonic_ns()
-            self._rest_until_ns = now + REST * (now - began)
+            self._cooldown_until_ns = now + COOLDOWN_FACTOR * (now - began)
             if failure is None:
                 continue
-            if not lacks_room(failure):
-                self._wanted, self._emptied, self._wants_dense = [], [], False
+            if not is_out_of_space(failure):
+                self._wanted, self._unmeasured, self._wants_dense = [], [], False
                 self._failed(failure)
                 return
             self._stopped()
-            await self._clock.sleep(max(AGAIN_SECONDS, REST * (now - began) / 1e9))
+            await self._clock.sleep(max(AGAIN_SECONDS, COOLDOWN_FACTOR * (now - began) / 1e9))
 
     async def _step(self) -> OSError | DatabaseError | None:
         self._compacting = True
         try:
-            if self._emptied:
-                await self._count_emptied()
+            if self._unmeasured:
+                await self._measure_cleared()
             else:
                 await (self._compact_next() if self._wanted else self._find_dense())
         except (OSError, DatabaseError) as error:
@@ -205,28 +205,28 @@ class Compactor:
     async def _find_dense(self) -> None:
         files = await self._blocking.run(self._machine.engine.data_files)
         if self._wants_dense:  # false if `stop` was called meanwhile
-            spans, count = self._sample.take_dense(files, BYTES_A_KEY)
-            self._wants_dense, self._unjudged, self._removed = False, 0, max(0, self._removed - count)
+            spans, count = self._sample.take_dense(files, BYTES_PER_KEY)
+            self._wants_dense, self._removed_since_check, self._removed = False, 0, max(0, self._removed - count)
             self.want(spans)
 
-    async def _count_emptied(self) -> None:
-        emptied, spans = self._emptied, list(self._emptied)
+    async def _measure_cleared(self) -> None:
+        emptied, spans = self._unmeasured, list(self._unmeasured)
         sizes = await self._blocking.run(partial(self._machine.engine.dead_bytes, spans))
-        if emptied is not self._emptied:  # `stop` was called meanwhile
+        if emptied is not self._unmeasured:  # `stop` was called meanwhile
             return
         del emptied[: len(spans)]
         self._dead.update({span: size for span, size in zip(spans, sizes, strict=True) if size})
-        if sum(self._dead.values()) >= min(WORTHWHILE_BYTES, self._machine.size_bytes // DEAD_PART):
-            self._want_dead()
+        if sum(self._dead.values()) >= min(WORTHWHILE_BYTES, self._machine.size_bytes // DEAD_DIVISOR):
+            self._schedule_dead()
 
-    def _want_dead(self) -> None:
+    def _schedule_dead(self) -> None:
         dead, self._dead = list(self._dead), {}
         self.want(dead)
 
     async def stop(self) -> None:
         """Cancel the scheduled compactions, and wait for the running one to finish."""
-        task, self._wanted, self._emptied, self._dead = self._task, [], [], {}
-        self._looked = self._wants_dense = False  # the engine may be replaced next
+        task, self._wanted, self._unmeasured, self._dead = self._task, [], [], {}
+        self._counts_recovered = self._wants_dense = False  # the engine may be replaced next
         while task is not None and not task.done():
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)

@@ -16,7 +16,7 @@ from functools import partial
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
 from shardforge.scheduler.waiting import finished, spawn
-from shardforge.shard.disk.full_disk import lacks_room
+from shardforge.shard.disk.full_disk import is_out_of_space
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
@@ -37,7 +37,7 @@ CATCH_UP_FLUSHES = 16
 """The log may grow to this many flushes' worth of bytes while a member catches up from a snapshot."""
 CATCH_UP_DISK_SHARE = 4
 """A large shard takes long to copy, so its log may grow to the shard's size, up to a quarter of the free space."""
-AGAIN_NS = 1_000_000_000
+RETRY_NS = 1_000_000_000
 """The delay before retrying a flush that ran out of disk space."""
 
 
@@ -63,7 +63,7 @@ class Flusher:
         self._flushed = machine.applied
         self._cleared = machine.cleared
         self._bytes = 0
-        self._cut_to = 0
+        self._truncate_to = 0
         self._clock = context.clock
         self._disk = context.disk
         self._not_before_ns = 0
@@ -102,29 +102,29 @@ class Flusher:
                 self._flushed = max(self._flushed, applied)
         except (OSError, DatabaseError) as error:
             self.failed(error)
-            if not (shrink and lacks_room(error)):
+            if not (shrink and is_out_of_space(error)):
                 return  # otherwise truncate the already flushed entries, to make room for the next flush
         try:
-            await self._cut_behind(self._flushed, shrink=shrink)
+            await self._schedule_truncation(self._flushed, shrink=shrink)
         except (OSError, DatabaseError) as error:
             self.failed(error)
 
-    async def _cut_behind(self, flushed: int, *, shrink: bool) -> None:
+    async def _schedule_truncation(self, flushed: int, *, shrink: bool) -> None:
         options, log = self._options, self._machine.log
-        kept = flushed - log.base_index
-        long = kept > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
-        cuts = (long or shrink) and kept > 0 and not self._keeps_logs()
-        await self._copy_catalog(flushed if cuts else log.base_index, shrink=shrink)
-        if not cuts:
+        retained = flushed - log.base_index
+        is_long = retained > options.log_entries_max or log.size > LOG_FLUSHES * self._flush_bytes
+        truncates = (is_long or shrink) and retained > 0 and not self._keeps_logs()
+        await self._copy_catalog(flushed if truncates else log.base_index, shrink=shrink)
+        if not truncates:
             return
-        cut_to = flushed
+        truncate_to = flushed
         if not shrink and not self._group.alone:
             # Keep some entries, so that members that lag slightly do not need a snapshot.
-            cut_to -= min(options.flush_entries, kept // 2)
+            truncate_to -= min(options.flush_entries, retained // 2)
             if log.size <= self._catch_up_bytes():
-                cut_to = self._group.spare_for_snapshots(cut_to)
-        if cut_to > log.base_index:
-            self._cut_to = cut_to
+                truncate_to = self._group.spare_for_snapshots(truncate_to)
+        if truncate_to > log.base_index:
+            self._truncate_to = truncate_to
             self._cut()
 
     def _catch_up_bytes(self) -> int:
@@ -155,8 +155,8 @@ class Flusher:
 
         A disk-full error is retried later, and corruption is left to the repair. Any other error stops the replica.
         """
-        if lacks_room(error):
-            self._not_before_ns = self._clock.monotonic_ns() + AGAIN_NS
+        if is_out_of_space(error):
+            self._not_before_ns = self._clock.monotonic_ns() + RETRY_NS
         elif isinstance(error, DamageError | EngineClosedError):
             return  # the next entry will trigger a replacement of the engine, or it was already replaced
         elif isinstance(error, DatabaseError):
@@ -164,9 +164,9 @@ class Flusher:
         else:
             self._stop(EngineError(f"could not write data: {error.strerror}"))
 
-    def take_cut(self) -> int:
+    def take_truncation_index(self) -> int:
         """Return the index up to which the log should be truncated now, or 0 if no truncation is due."""
-        cut_to, self._cut_to = self._cut_to, 0
+        cut_to, self._truncate_to = self._truncate_to, 0
         return cut_to
 
     async def wait_until_idle(self) -> None:

@@ -17,7 +17,7 @@ from shardforge.shard.log.consensus import LogReader
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
 
-NS_A_BYTE: Final = 50
+NS_PER_BYTE: Final = 50
 """A healthy disk writes at least 20 MB per second."""
 
 
@@ -67,7 +67,7 @@ class LogWriter:
         await self._room.found_for(partial(self._timed, partial(self._log.truncate_prefix, index), 0))
 
     async def _timed(self, call: Callable[[], object], size: int) -> None:
-        self._due_ns = self._with.clock.monotonic_ns() + size * NS_A_BYTE
+        self._due_ns = self._with.clock.monotonic_ns() + size * NS_PER_BYTE
         try:
             await self._with.blocking.run(call)
         finally:
@@ -85,7 +85,7 @@ class LogWriter:
         """Write immediately if that is fast, and return the file to sync. After None, the caller must await `sync`."""
         self._written = self._log.try_write()
         if self._written is not None:
-            self._due_ns = self._began_ns + self._size * NS_A_BYTE
+            self._due_ns = self._began_ns + self._size * NS_PER_BYTE
         return self._written
 
     def finish(self) -> None:

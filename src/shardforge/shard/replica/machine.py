@@ -56,7 +56,7 @@ WRITE_BYTES = 64
 
 Without it, deletions and most index entries would count as nothing, because they have no value.
 """
-STOPPED_SECONDS = 0.005
+STALL_POLL_SECONDS = 0.005
 """The polling interval while the engine is throttling or stalling writes."""
 DEAD_SHARE_MAX = 0.75
 """A snapshot is sent as pairs instead of files if more than this fraction of the files is other shards' data.
@@ -99,7 +99,7 @@ class StateMachine:
         """The last entry applied."""
         self.cleared = 0
         """The number of applied entries that have cleared spans."""
-        self._promised = 0
+        self._intent_bytes = 0
         """The total size of the intents' values, which will be written again when they are resolved."""
         self.files = files
         self._cache_memory = context.cache_memory
@@ -117,7 +117,7 @@ class StateMachine:
         """Set while the shard is being copied into its neighbour for a merge."""
         self.room = Room(context.clock, context.blocking, context.disk)
         self.pins = Pins(context.blocking, context.options.piece_bytes)
-        self._moments: dict[int, list[Callable[[], None]]] = {}
+        self._applied_callbacks: dict[int, list[Callable[[], None]]] = {}
         self.pauses: list[asyncio.Future[None]] = []
         """The next entry is not applied until these futures are done."""
         self.engine, self.log = opened
@@ -153,7 +153,7 @@ class StateMachine:
     @property
     def unwritten_bytes(self) -> int:
         """The number of bytes that the replica has accepted but not yet written to disk."""
-        return self.figure("memtable_bytes") + self._promised
+        return self.figure("memtable_bytes") + self._intent_bytes
 
     def statistics(self) -> dict[str, int]:
         """Return the engine's metrics. There are none while it is being replaced or is closed."""
@@ -180,13 +180,13 @@ class StateMachine:
 
     async def wait_for_engine(self, size: int) -> None:
         """Wait until the engine can accept `size` bytes without stalling, which would block the event loop."""
-        owed = float(size)
+        remaining = float(size)
         while (rate := self.engine.write_rate()) != math.inf:
-            if rate and rate * STOPPED_SECONDS >= owed:
-                await self._clock.sleep(owed / rate)
+            if rate and rate * STALL_POLL_SECONDS >= remaining:
+                await self._clock.sleep(remaining / rate)
                 return
-            await self.room.wait(STOPPED_SECONDS)  # sleep only briefly, because the rate may soon rise
-            owed -= rate * STOPPED_SECONDS
+            await self.room.wait(STALL_POLL_SECONDS)  # sleep only briefly, because the rate may soon rise
+            remaining -= rate * STALL_POLL_SECONDS
 
     async def link_files(self, term: int, commands: Iterable[Command]) -> None:
         """Link the files that these commands ingest into the engine, on a thread, before the commands are applied.
@@ -210,7 +210,7 @@ class StateMachine:
         self._written(application, index)
         return outcomes
 
-    async def carry_out_in_steps(
+    async def apply_entry_in_steps(
         self, application: Application, index: int, commands: Sequence[Command]
     ) -> list[Outcome]:
         """Like `carry_out`, but may yield. A large batch is written on a thread, in steps."""
@@ -248,11 +248,11 @@ class StateMachine:
         if self.engine.has_large_values:  # a Resolve may be slow to read a large intent
             return run
         size = 0
-        for place in range(start, len(entries)):
-            entry = entries[place]
+        for index in range(start, len(entries)):
+            entry = entries[index]
             size += len(entry.data)
-            own = proposals.at(entry.index) is not None
-            if size > (RUN_BYTES if run else STEP_BYTES) or entry.kind is not EntryKind.NORMAL or (own and run):
+            is_local = proposals.at(entry.index) is not None
+            if size > (RUN_BYTES if run else STEP_BYTES) or entry.kind is not EntryKind.NORMAL or (is_local and run):
                 break
             if entry.term != entries[start].term:  # all replicas must record the same end for each term
                 break
@@ -260,11 +260,11 @@ class StateMachine:
             if not are_ordinary(commands):
                 break
             run.append(commands)
-            if own or entry.index in self._moments:
+            if is_local or entry.index in self._applied_callbacks:
                 break
         return run
 
-    def try_carry_out(
+    def try_apply_run(
         self, application: Application, entries: Sequence[Entry], run: list[Sequence[Command]]
     ) -> list[Outcome] | None:
         """Apply an `ordinary_run` in one batch. If the batch would be too large, change nothing and return None."""
@@ -320,7 +320,7 @@ class StateMachine:
         if self.watcher is not None:
             self.watcher.end()
 
-    def _leave_engine(self) -> None:
+    def _detach_observers(self) -> None:
         self._end_watch()
         if self.merge_copy is not None:
             self.merge_copy.fail("its replica was replaced")
@@ -340,7 +340,7 @@ class StateMachine:
         self.sealed = application.sealed
         self.dirt = application.dirt
         if application.promised:
-            self._promised = max(0, self._promised + application.promised)
+            self._intent_bytes = max(0, self._intent_bytes + application.promised)
         if application.gc_threshold:
             self.gc_threshold = application.gc_threshold
         if application.ledger is not None or application.gc_threshold:
@@ -366,25 +366,25 @@ class StateMachine:
             self.engine.end_ahead(target)
         if self._check_cache is not None:
             self._check_cache(self.cache, self.engine, application.keys)
-        if self._moments:
-            for seen in self._moments.pop(index, ()):
-                seen()
+        if self._applied_callbacks:
+            for callback in self._applied_callbacks.pop(index, ()):
+                callback()
 
-    def when_applied(self, index: int, seen: Callable[[], None]) -> bool:
-        """Call `seen` between entry `index` and the next one. Return False if the entry is already applied.
+    def when_applied(self, index: int, callback: Callable[[], None]) -> bool:
+        """Call `callback` between entry `index` and the next one. Return False if the entry is already applied.
 
-        If a snapshot skips the entry, `seen` is never called.
+        If a snapshot skips the entry, `callback` is never called.
         """
         if index <= self.applied:
             return False
-        self._moments.setdefault(index, []).append(seen)
+        self._applied_callbacks.setdefault(index, []).append(callback)
         return True
 
     def pause_until(self, done: asyncio.Future[None]) -> None:
         """Delay the next entry until `done` completes. Only a `when_applied` callback may call this."""
         self.pauses.append(done)
 
-    async def sit_out_pauses(self) -> None:
+    async def wait_for_pauses(self) -> None:
         """Wait until the next entry may be applied."""
         await asyncio.wait(self.pauses)
         self.pauses = []
@@ -425,13 +425,13 @@ class StateMachine:
 
     def exchange(self, other: Engine) -> None:
         """Swap the contents of the engine with those of `other`, transparently to readers."""
-        self._leave_engine()
+        self._detach_observers()
         self.engine.exchange(other)
         self.notes = ChangeNotes(self.engine)
 
     def forget_engine(self) -> None:
         """Invalidate everything cached from a replaced engine, and reload the GC state from the new one."""
-        self._leave_engine()
+        self._detach_observers()
         self.cache.clear()
         self.gaps.clear()
         self.notes = ChangeNotes(self.engine)
@@ -442,7 +442,7 @@ class StateMachine:
 
     async def install(self, staged: Engine, index: int) -> None:
         """Replace the engine with another node's state as of entry `index`."""
-        self._leave_engine()
+        self._detach_observers()
         self.pins.close()
         old, log = self.engine, self.log
         self.installing = True
@@ -454,9 +454,9 @@ class StateMachine:
         self.sealed = is_sealed(self.engine)
         self.forget_engine()
         self.state = applied_of(self.engine)
-        self._promised = 0
+        self._intent_bytes = 0
         assert self.applied == index, "a snapshot's state is as of its entry"
-        self._moments = {at: seen for at, seen in self._moments.items() if at > index}
+        self._applied_callbacks = {at: seen for at, seen in self._applied_callbacks.items() if at > index}
 
     def record(self, replicas: Collection[int]) -> None:
         """Write the shard's span and members to the replica's metadata file.

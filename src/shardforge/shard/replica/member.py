@@ -65,7 +65,7 @@ class GroupMember:
         self._changed = changed
         self._fail = fail
         self._idle_index = self._idle_since_us = 0
-        self._telling: asyncio.TimerHandle | None = None
+        self._commit_timer: asyncio.TimerHandle | None = None
         """The timer that sends the commit index to the other members."""
         self._catching_up: dict[int, int] = {}
         """Members that were sent a snapshot and still lag, each with its match index at the last log truncation."""
@@ -164,7 +164,7 @@ class GroupMember:
     def followers(self) -> dict[NodeId, int]:
         """Return each member's match index. This is meaningful only on the leader."""
         progress = self.core.raft.tracker.progress
-        return {NodeId(node): known.match for node, known in progress.items()}
+        return {NodeId(node): member.match for node, member in progress.items()}
 
     def lease_until_us(self, now_us: int) -> int:
         """Return the monotonic time until which no other member can become leader."""
@@ -246,33 +246,33 @@ class GroupMember:
             self._changed()  # this message gives up the lease
         self._with.peers.add(self.id, messages)
 
-    def tell_commits(self, node: int = NO_NODE) -> None:
+    def send_commit_index(self, node: int = NO_NODE) -> None:
         """Send the commit index now, to `node` or to all members, because they are about to need the entries."""
-        if self._telling is not None and self.failure is None:
+        if self._commit_timer is not None and self.failure is None:
             self.core.at(self.now_us()).tell_commit(self._machine.applied, node)
             self._send_now()
 
-    def tell_soon(self) -> None:
+    def schedule_commit_index(self) -> None:
         """Send the commit index to all members after a short delay, unless the next entry carries it first."""
-        if self._telling is None and self.core.is_leader and len(self.core.raft.tracker.progress) > 1:
+        if self._commit_timer is None and self.core.is_leader and len(self.core.raft.tracker.progress) > 1:
             loop = asyncio.get_running_loop()
-            self._telling = loop.call_later(TOLD_EVERY_US / 1e6, self._tell, self.core.commit_index)
+            self._commit_timer = loop.call_later(TOLD_EVERY_US / 1e6, self._tell, self.core.commit_index)
 
     def _tell(self, index: int) -> None:
-        self._telling = None
+        self._commit_timer = None
         if self.failure is None:
             self.core.at(self.now_us()).tell_commit(index)
             self._send_now()
             if self.core.commit_index > index:
-                self.tell_soon()
+                self.schedule_commit_index()
 
     def stop(self, error: Exception) -> None:
         """Stop participating in the group."""
         self.rouse()
         self.failure = error
-        if self._telling is not None:
-            self._telling.cancel()
-            self._telling = None
+        if self._commit_timer is not None:
+            self._commit_timer.cancel()
+            self._commit_timer = None
 
     # ---- membership and leadership ---------------------------------------------------------------
 
@@ -298,9 +298,9 @@ class GroupMember:
         followers, sick = self.followers(), self._with.surroundings.sick
         voters = [node for node in self.members.voters if node != self._with.node]
         if self.is_leader and voters:
-            heir = max(voters, key=lambda node: (node not in sick, followers.get(NodeId(node), 0)))
+            target = max(voters, key=lambda node: (node not in sick, followers.get(NodeId(node), 0)))
             self.rouse()
-            self.core.at(self.now_us()).transfer_leader(heir)
+            self.core.at(self.now_us()).transfer_leader(target)
             self._send_now()
 
     def apply_members(self, application: Application, entry: Entry) -> None:
@@ -329,13 +329,13 @@ class GroupMember:
         catch up. Once it has the snapshot, entries are kept only as long as it makes progress between truncations.
         """
         members = self.core.raft.tracker.progress if self.is_leader else {}
-        needs = {
-            node: known.pending_snapshot or known.match
-            for node, known in members.items()
-            if known.pending_snapshot or known.match > self._catching_up.get(node, known.match)
+        needed_indexes = {
+            node: progress.pending_snapshot or progress.match
+            for node, progress in members.items()
+            if progress.pending_snapshot or progress.match > self._catching_up.get(node, progress.match)
         }
-        self._catching_up = {node: members[node].match for node, index in needs.items() if index < cut_to}
-        return min([cut_to, *needs.values()])
+        self._catching_up = {node: members[node].match for node, index in needed_indexes.items() if index < cut_to}
+        return min([cut_to, *needed_indexes.values()])
 
     def _begin_fetch(self, message: Message) -> None:
         assert message.snapshot is not None, "a snapshot's message names it"

@@ -63,7 +63,7 @@ class MergeCopy:
         self.attempt = attempt
         self._shard = shard
         self._since = applied
-        self._spans = self._unread = sorted(mvcc.everything_of(shard.span.start, shard.span.end))
+        self._spans = self._unread = sorted(mvcc.all_spans_of(shard.span.start, shard.span.end))
         self._changed: dict[bytes, None] = {}
         self._cleared: list[Bounds] = []
         self._late_pages = 0
@@ -145,7 +145,7 @@ class MergeCopy:
         return Page(part, self._since, is_all and read.changed == len(changed) and not read.unread)
 
 
-async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
+async def clear_except_boundary_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
     """Return a command that clears the neighbour's span in the left shard's `engine`, except for one key's versions.
 
     Releases up to 0.6.0 accepted a shard boundary that has an existing key as its prefix. That key belongs to the left
@@ -157,12 +157,12 @@ async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) 
     found = Outline(engine).first(start, end)
     if found is None or (key := mvcc.key_of(found[0])) == at or not at.startswith(key):
         return clearing
-    behind, state = mvcc.versions_of(at, key + mvcc.AFTER_OLDEST)[1], engine.snapshot()
+    versions_end, state = mvcc.versions_of(at, key + mvcc.AFTER_OLDEST)[1], engine.snapshot()
     try:
-        read = await off_loop(blocking, partial(_read, engine, state, [], [(start, behind)]), "read a shard")
+        read = await off_loop(blocking, partial(_read, engine, state, [], [(start, versions_end)]), "read a shard")
     finally:
         state.close()
-    cleared = [(behind if low == start else low, high) for low, high in mvcc.everything_of(*clearing.span.bounds)]
+    cleared = [(versions_end if low == start else low, high) for low, high in mvcc.all_spans_of(*clearing.span.bounds)]
     pairs = [pair for pair in read.pairs if len(pair[1]) <= VALUE_BYTES_MAX]
     spans = [(low, high) for low, high in cleared if low < high]
     return Absorb(clearing.merge_attempt, clearing.span, False, pairs, cleared=spans)

@@ -70,11 +70,11 @@ class Proposals:
         queued = self.queued
         size = 0
         for count, proposal in enumerate(queued):
-            more = weight(proposal.command)
-            alone = type(proposal.command) is Split or type(queued[0].command) is Split
-            if (size + more > ENTRY_BYTES_MAX or alone) and count:
+            command_size = weight(proposal.command)
+            needs_own_entry = type(proposal.command) is Split or type(queued[0].command) is Split
+            if (size + command_size > ENTRY_BYTES_MAX or needs_own_entry) and count:
                 return queued[:count], size
-            size += more
+            size += command_size
         return queued[:], size
 
     def refuse(self, refuses: Callable[[Command], bool]) -> bool:

@@ -16,7 +16,7 @@ from functools import partial
 from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler.yielding import preemptible, unbroken
-from shardforge.shard.locks.key_spans import PLACE_BYTES
+from shardforge.shard.locks.key_spans import INDEX_PREFIX_BYTES
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Intent, KeyValue, decode_intent, intent_at
@@ -51,7 +51,7 @@ def _runs(keys: Iterable[bytes]) -> Iterable[list[bytes]]:
     """Sort the keys, and group them by bucket, table and index."""
     runs: dict[bytes, list[bytes]] = {}
     for key in sorted(keys):
-        runs.setdefault(key[:PLACE_BYTES], []).append(key)
+        runs.setdefault(key[:INDEX_PREFIX_BYTES], []).append(key)
     return runs.values()
 
 

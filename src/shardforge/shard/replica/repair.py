@@ -76,15 +76,15 @@ class Repair:
         self._since: float | None = None
         """When the corruption that is being repaired was detected."""
         self._task: asyncio.Task[None] | None = None
-        self._leaps = False
+        self._pump_is_installing = False
         """Whether the pump is itself installing a state (`leap` or `give_way`), in which case no fetch may start."""
         self._staged: Engine | None = None
         """Another member's state, waiting for the pump to install it."""
-        self._taken: asyncio.Future[Engine] | None = None
+        self._old_engine: asyncio.Future[Engine] | None = None
         """Receives the corrupt engine once the pump has replaced it."""
         self._failures = 0
         """The number of failed fetches since the repair started."""
-        self._older = 0
+        self._old_segments_end = 0
         """The last entry in the log segments that are to be removed."""
 
     # ---- scheduling ------------------------------------------------------------------------------
@@ -97,7 +97,7 @@ class Repair:
         now = self._with.clock.monotonic_ns() / 1e9
         if self._since is None:
             self._since = now
-        if self._task is None and not self._leaps and machine.engine.damage is not None:
+        if self._task is None and not self._pump_is_installing and machine.engine.damage is not None:
             self._task = spawn(self._fetch(), name=f"repair-{machine.id}")
         self._wake()
         return now - self._since < SECONDS_MAX
@@ -120,7 +120,7 @@ class Repair:
     async def work(self) -> None:
         """Perform the repair steps that must run between two entries. The pump calls this."""
         if self._staged is not None:
-            await self._take_engine(self._staged)
+            await self._swap_engine(self._staged)
         if self._log.damage is not None:
             await self._renew_log(self._log.damage)
         if self._machine.damage is None:
@@ -136,9 +136,9 @@ class Repair:
             damaged = is_damage(error)
         else:
             return
-        await self.write_again(work, damaged)
+        await self.retry_write(work, damaged)
 
-    async def write_again(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
+    async def retry_write(self, work: Callable[[], Awaitable[None]], damaged: bool) -> None:
         """Retry a failed step: on a healthy engine if it hit corruption, otherwise once the disk has space."""
         if not damaged:
             await self._machine.room.found_for(partial(self.resume, work))
@@ -157,10 +157,10 @@ class Repair:
             try:
                 async with asyncio.timeout(FETCH_SECONDS_MAX):
                     staged = await self._fetched()
-                self._taken = asyncio.get_running_loop().create_future()
+                self._old_engine = asyncio.get_running_loop().create_future()
                 self._staged = staged
                 self._wake()
-                damaged = await self._taken
+                damaged = await self._old_engine
             except (DatabaseError, OSError) as error:  # includes TimeoutError
                 _log.info("shard %d: its data is still damaged: %s", machine.id, error)
                 self._failures += 1
@@ -176,7 +176,7 @@ class Repair:
         staged = await self._with.fetch.present(self._others(), machine.id, files)
         try:
             state = applied_of(staged)
-            await self._applied(state.index)
+            await self._wait_applied(state.index)
             if self._log.term(state.index) != state.term:
                 raise DamageError("the local log does not match the state fetched from another node")
             await self._replay(staged)
@@ -197,15 +197,15 @@ class Repair:
         first = self._failures % max(len(others), 1)
         return others[first:] + others[:first]
 
-    async def _applied(self, index: int) -> None:
+    async def _wait_applied(self, index: int) -> None:
         """Wait until the entry at `index` is applied locally."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self._machine.when_applied(index, partial(settle, waiter, None)):
             await waiter
 
-    async def _take_engine(self, staged: Engine) -> None:
+    async def _swap_engine(self, staged: Engine) -> None:
         """Replace the corrupt engine with a fetched one. The pump calls this, so no entry is applied concurrently."""
-        machine, taken = self._machine, self._taken
+        machine, taken = self._machine, self._old_engine
         assert taken is not None, "somebody has fetched it"
         self._staged = None
         damage = machine.engine.damage or DamageError("data are damaged")
@@ -239,7 +239,7 @@ class Repair:
         await self.close()
         if damage is None or not self._may_fetch():
             raise damage or DamageError("data is damaged")
-        self._leaps = True
+        self._pump_is_installing = True
         staged: Engine | None = None
         try:
             async with asyncio.timeout(SECONDS_MAX):
@@ -247,7 +247,7 @@ class Repair:
             reached = applied_of(staged)
             if reached.index <= machine.applied:
                 await self._replay(staged)
-            entries = self._ahead(reached)
+            entries = self._skipped_entries(reached)
             await blocking.run(partial(machine.files.replace, staged, machine.engine))
         except (DatabaseError, OSError) as error:
             if staged is not None:
@@ -255,7 +255,7 @@ class Repair:
             _log.info("shard %d: no other node has its data: %s", machine.id, error)
             raise damage from None
         finally:
-            self._leaps = False
+            self._pump_is_installing = False
         machine.exchange(staged)
         self._skip(entries)
         self._finish(damage)
@@ -266,16 +266,16 @@ class Repair:
 
         The snapshot also replaces the corrupt data, and it skips the entry that `_fetch` may be waiting for.
         """
-        damage, self._leaps = self._machine.engine.damage, True
+        damage, self._pump_is_installing = self._machine.engine.damage, True
         try:
             await self.close()
             await install()
         finally:
-            self._leaps = False
+            self._pump_is_installing = False
         if damage is not None:
             self._finish(damage)
 
-    def _ahead(self, reached: Applied) -> Sequence[Entry]:
+    def _skipped_entries(self, reached: Applied) -> Sequence[Entry]:
         """Return the entries that a fetched state has applied and this replica has not. Raises DamageError."""
         machine = self._machine
         if reached.index <= machine.applied:
@@ -339,12 +339,12 @@ class Repair:
                 if not entries:
                     raise machine.engine.damage or DamageError("data is damaged")
                 for entry in entries:
-                    await self._apply_again(replay, entry)
+                    await self._replay_entry(replay, entry)
                 await yield_now()
         finally:
             self._with.cache_memory.leave(replay.cache)
 
-    async def _apply_again(self, replay: StateMachine, entry: Entry) -> None:
+    async def _replay_entry(self, replay: StateMachine, entry: Entry) -> None:
         """Replay an entry that was already applied here. A membership change stores the current members."""
         application = replay.application(entry.term)
         commands: Sequence[Command] = ()
@@ -363,20 +363,20 @@ class Repair:
     async def _renew_log(self, why: DamageError) -> None:
         """Switch to a new log segment, and remove the older ones once they are not needed. The pump calls this."""
         machine, log, blocking = self._machine, self._log, self._with.blocking
-        if not self._older:
+        if not self._old_segments_end:
             await machine.room.found_for(lambda: blocking.run(log.begin_segment))
-            self._older = log.last_index
-        older, now = self._older, self._with.clock.monotonic_ns() / 1e9
-        lag = self._group.is_leader and min(self._group.followers().values(), default=older) < older
-        lag = lag and now - (self._since or now) < LAG_SECONDS_MAX
-        if machine.applied < older or lag or machine.engine.damage is not None or self._with.keeps_logs():
+            self._old_segments_end = log.last_index
+        old_end, now = self._old_segments_end, self._with.clock.monotonic_ns() / 1e9
+        has_laggards = self._group.is_leader and min(self._group.followers().values(), default=old_end) < old_end
+        has_laggards = has_laggards and now - (self._since or now) < LAG_SECONDS_MAX
+        if machine.applied < old_end or has_laggards or machine.engine.damage is not None or self._with.keeps_logs():
             return  # the host retries later
         try:
             await machine.room.found_for(lambda: blocking.run(machine.engine.flush))
         except DamageError:
             return  # the data files must be repaired first
-        await machine.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, older)))
-        log.damage, self._older = None, 0
+        await machine.room.found_for(lambda: blocking.run(partial(log.truncate_prefix, old_end)))
+        log.damage, self._old_segments_end = None, 0
         machine.files.tell(f"{why.message}. Its entries are already in the data files, so it was removed")
 
     # ---- shutdown --------------------------------------------------------------------------------

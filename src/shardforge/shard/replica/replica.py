@@ -54,7 +54,7 @@ _log = logging.getLogger("shardforge.shard")
 
 DEFER_SECONDS = 0.05
 """How long a deferred command waits for another command with which it can share an entry."""
-TURN_BYTES = 4 * 1024
+YIELD_BYTES = 4 * 1024
 """The pump yields after an entry larger than this. Even this size can list 250 intents to resolve."""
 
 
@@ -90,11 +90,11 @@ class Replica:
         Each is kept until it is acknowledged to the core.
         """
         self._writer = LogWriter(machine.log, group.reader, machine.room, context)
-        self._has_turn = self._closing = self._check_due = self._chores_due = self._record_due = False
-        self._end: asyncio.Task[None] | None = None
+        self._has_turn = self._closing = self._check_due = self._maintenance_due = self._record_due = False
+        self._close_task: asyncio.Task[None] | None = None
         self.flusher = Flusher(machine, context, group, self.wake, self.fail)
         self.compactions = Compactor(machine, context, self.flusher.failed, self._check_engine_soon)
-        self.repair = Repair(machine, group, context, self.wake, self._skip, self._repaired)
+        self.repair = Repair(machine, group, context, self.wake, self._skip, self._on_repaired)
 
     @property
     def descriptor(self) -> ShardDescriptor:
@@ -134,9 +134,9 @@ class Replica:
         self._proposals.defer(Proposal(command, done))
         if self._defer_timer is None:
             loop = asyncio.get_running_loop()
-            self._defer_timer = loop.call_later(DEFER_SECONDS, self._defer_is_over)
+            self._defer_timer = loop.call_later(DEFER_SECONDS, self._on_defer_timer)
 
-    def _defer_is_over(self) -> None:
+    def _on_defer_timer(self) -> None:
         self._defer_timer = None
         self.hurry()
 
@@ -178,7 +178,7 @@ class Replica:
 
     def wake(self) -> None:
         """Make the pump run its maintenance work between two entries."""
-        self._chores_due = True
+        self._maintenance_due = True
         self._wake_pump()
 
     def _check_engine_soon(self) -> None:
@@ -215,9 +215,9 @@ class Replica:
 
         Callers share one task, and cannot cancel it.
         """
-        if self._end is None:
-            self._end = spawn(self._close(), name=f"end of shard-{self.id}")
-        await shielded(self._end)
+        if self._close_task is None:
+            self._close_task = spawn(self._close(), name=f"end of shard-{self.id}")
+        await shielded(self._close_task)
 
     async def _close(self) -> None:
         self._closing = True
@@ -237,7 +237,7 @@ class Replica:
         self.group.staging.kill()
         self.repair.kill()
         self._halt()
-        for task in (self._task, self._end):
+        for task in (self._task, self._close_task):
             if task is not None:
                 task.cancel()
         self.flusher.kill()
@@ -264,8 +264,8 @@ class Replica:
             return self._apply_next(self._applying)
         elif self._node.has_ready():
             self._take_ready()
-        elif self._chores_due or self._record_due:
-            self._wait_for(self._do_chores)
+        elif self._maintenance_due or self._record_due:
+            self._run_in_task(self._run_maintenance)
         elif self._has_turn and self._proposals.queued:
             self._make_entry()
         elif self._closing and not self._proposals.queued:
@@ -279,7 +279,7 @@ class Replica:
         self._pump = _Pump.OFF
         self._halted.set()
 
-    def _wait_for(self, step: Callable[[], Awaitable[None]]) -> None:
+    def _run_in_task(self, step: Callable[[], Awaitable[None]]) -> None:
         self._pump = _Pump.WAITING
         self._task = spawn(self._run(step), name=f"shard-{self.id}")
 
@@ -296,14 +296,14 @@ class Replica:
                 self._pump = _Pump.FREE
                 self._wake_pump()
 
-    async def _do_chores(self) -> None:
-        self._chores_due = False
+    async def _run_maintenance(self) -> None:
+        self._maintenance_due = False
         if self.repair.due:
             await self.repair.work()
         if self._check_due:
             self._check_due = False
             await self.repair.write(partial(self.machine.wait_for_engine, 0))
-        if not self.repair.needs_log and (cut_to := self.flusher.take_cut()):
+        if not self.repair.needs_log and (cut_to := self.flusher.take_truncation_index()):
             await self._writer.cut(cut_to)
         if self._record_due:
             await self.repair.write(lambda: self._with.blocking.run(lambda: self.machine.record(self.group.nodes)))
@@ -319,8 +319,8 @@ class Replica:
     def _make_entry(self) -> None:
         """Create an entry from the queued proposals. Any that do not fit go into further entries in the same turn."""
         proposals, size = self._proposals.next()
-        if size > STEP_BYTES or not self.machine.room.is_ample(self.machine.log, size):
-            self._wait_for(partial(self._make_entry_in_steps, proposals, size))
+        if size > STEP_BYTES or not self.machine.room.has_ample_space(self.machine.log, size):
+            self._run_in_task(partial(self._make_entry_in_steps, proposals, size))
         else:
             self._propose(proposals, encode([proposal.command for proposal in proposals]))
 
@@ -365,14 +365,14 @@ class Replica:
         if ready.soft_state is not None:
             self._role_changed()
         if self.machine.log.damage is not None:
-            self._chores_due = True  # the log's repair waits for entries to be applied and acknowledged
+            self._maintenance_due = True  # the log's repair waits for entries to be applied and acknowledged
         if ready.snapshot is not None:
-            self._wait_for(partial(self._store_snapshot, ready, ready.snapshot))
+            self._run_in_task(partial(self._store_snapshot, ready, ready.snapshot))
         elif ready.must_sync:
             self.flusher.logged(self._writer.append(ready))
             descriptor = self._writer.try_write()
             if descriptor is None:
-                self._wait_for(self._writer.sync)
+                self._run_in_task(self._writer.sync)
             else:
                 self._pump = _Pump.WAITING
                 self._with.passes.sync(self, descriptor)
@@ -411,7 +411,7 @@ class Replica:
     def _apply_next(self, apply: Message) -> bool:
         """Apply the next committed entries, or report completion to the core. Return False if the pump should yield."""
         if self.machine.pauses:
-            self._wait_for(self.machine.sit_out_pauses)
+            self._run_in_task(self.machine.wait_for_pauses)
             return True
         if self.machine.state.term != self.led_term and self._node.is_leader:
             self._begin_serving()
@@ -419,7 +419,7 @@ class Replica:
         if start >= len(apply.entries):
             self._applying = None
             self._node.applied(apply)
-            self.group.tell_soon()
+            self.group.schedule_commit_index()
             self.flusher.begin_if_due()
             return True
         run = self.machine.ordinary_run(apply.entries, start, self._proposals)
@@ -427,10 +427,10 @@ class Replica:
         entries = apply.entries[start:end]
         try:
             if not run or not self._try_apply(entries, run):
-                self._wait_for(partial(self.repair.write, partial(self._take, entries)))
+                self._run_in_task(partial(self.repair.write, partial(self._take, entries)))
         except (DamageError, NoSpaceError, OSError) as error:
-            self._wait_for(partial(self.repair.write_again, partial(self._take, entries), is_damage(error)))
-        if end == len(apply.entries) and len(entries[-1].data) <= TURN_BYTES:
+            self._run_in_task(partial(self.repair.retry_write, partial(self._take, entries), is_damage(error)))
+        if end == len(apply.entries) and len(entries[-1].data) <= YIELD_BYTES:
             return True
         self._wake_pump()
         return False
@@ -440,7 +440,7 @@ class Replica:
         if self.machine.engine.write_rate() != math.inf:
             return False
         application = self.machine.application(entries[0].term)
-        outcomes = self.machine.try_carry_out(application, entries, run)
+        outcomes = self.machine.try_apply_run(application, entries, run)
         if outcomes is not None:
             self._applied(application, outcomes, first=entries[0].index)
         return outcomes is not None
@@ -451,22 +451,22 @@ class Replica:
             if entry.index <= self.machine.applied:
                 continue  # the engine was replaced by one that has it
             if self.machine.pauses:
-                await self.machine.sit_out_pauses()
+                await self.machine.wait_for_pauses()
             commands = self._proposals.commands_of(entry)
             # Pieces of bulk loads are excluded, because loads are throttled where they are sent.
             await self.machine.wait_for_engine(max(0, len(entry.data) - piece_bytes(commands)))
             if may_ingest(entry.data):
                 await self.machine.link_files(entry.term, commands)
             if (split := split_in(commands)) is not None:
-                await self._divide(entry, split)
+                await self._apply_split(entry, split)
                 continue
             application = self.machine.application(entry.term)
             if entry.kind is EntryKind.CONF_CHANGE:
                 self._record_due = True
                 self.group.apply_members(application, entry)
-            self._applied(application, await self.machine.carry_out_in_steps(application, entry.index, commands))
+            self._applied(application, await self.machine.apply_entry_in_steps(application, entry.index, commands))
 
-    async def _divide(self, entry: Entry, split: Split) -> None:
+    async def _apply_split(self, entry: Entry, split: Split) -> None:
         """Apply a split. The child's files are complete before the parent removes anything."""
         found = division(self.descriptor, self.group.members, split, entry.term, self.machine.state.merge_attempt)
         if found is None or self.machine.sealed:
@@ -484,8 +484,8 @@ class Replica:
         self.machine.descriptor = found.parent
         self._record_due = True
         self._with.on_split(self, found.child, opened, since_us if leads else None)
-        self.group.tell_soon()
-        self.group.tell_commits()  # the child has no majority until the others have applied the split
+        self.group.schedule_commit_index()
+        self.group.send_commit_index()  # the child has no majority until the others have applied the split
 
     def _apply(self, entry: Entry, found: Division | None = None) -> None:
         application = self.machine.application(entry.term)
@@ -555,7 +555,7 @@ class Replica:
             return self.failure
         return self.machine.damage
 
-    def _repaired(self) -> None:
+    def _on_repaired(self) -> None:
         """Announce that a healthy engine has replaced the corrupt one, so that readers retry."""
         self.flusher.installed()
         self._changed()

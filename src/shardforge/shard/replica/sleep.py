@@ -36,12 +36,12 @@ if TYPE_CHECKING:
 
 IDLE_US: Final = 2_000_000
 """A leader falls asleep this long after its last entry, or after it was last woken."""
-WAKES_A_TICK: Final = 6
+WAKES_PER_TICK: Final = 6
 """How many followers of a lost node wake per tick. More simultaneous elections would delay each other."""
-PATIENCE: Final = 4 / 3
+LOST_AFTER_TIMEOUTS: Final = 4 / 3
 """A node counts as lost after this many election timeouts: the mean time until one of two awake followers campaigns."""
 
-_NAMED: Final = msgspec.msgpack.Decoder(list[tuple[ShardId, int, int]])
+_BEAT_GROUPS: Final = msgspec.msgpack.Decoder(list[tuple[ShardId, int, int]])
 _REFUSED: Final = msgspec.msgpack.Decoder(list[ShardId])
 _NONE: Final = encode([])
 
@@ -90,7 +90,7 @@ class Sleep:
         self._find = find
         self._run = clock.wall_us()
         """Identifies this process, so that echoes meant for its predecessor, with another clock, are ignored."""
-        self._owes_beats = False
+        self._skipped_beats = False
         self._followers: dict[int, _Link] = {}
         self._leaders: dict[int, _Link] = {}
 
@@ -117,7 +117,7 @@ class Sleep:
             link = self._leaders[raft.lead]
             rules.wake_follower(raft, link.beat_us, link.silent_ticks)
             if link.lost:
-                rules.stand_in_line(raft, shard)
+                rules.schedule_ranked_campaign(raft, shard)
             _unlink(self._leaders, shard)
         member.asleep = False
         self.changes += 1
@@ -131,8 +131,8 @@ class Sleep:
         that.
         """
         now_us = self._now_us()
-        self._owes_beats = still and not self._owes_beats
-        if not self._owes_beats:
+        self._skipped_beats = still and not self._skipped_beats
+        if not self._skipped_beats:
             self._send_beats(now_us)
         silent_before_us = now_us - self._timing.election_us
         for member in awake:
@@ -148,13 +148,13 @@ class Sleep:
 
     def catch_up(self) -> None:
         """Send the skipped round of beats, if any, because a request needs a lease."""
-        if self._owes_beats:
-            self._owes_beats = False
+        if self._skipped_beats:
+            self._skipped_beats = False
             self._send_beats(self._now_us())
 
     def _send_beats(self, now_us: int) -> None:
         for node, link in self._followers.items():
-            link.named = link.named or encode([_name_for(node, member) for member in link.members.values()])
+            link.named = link.named or encode([_beat_item(node, member) for member in link.members.values()])
             beat = Message(MessageKind.BEAT, node, self._node, index=self._run, context=link.named, sent_at=now_us)
             self._peers.add(META_SHARD, [beat])
 
@@ -193,7 +193,7 @@ class Sleep:
         link, refused = self._leaders.get(beat.sender) or _Link(), _NONE
         link.lost, link.waited_ticks = False, 0
         if beat.context != link.named:
-            refused = encode(self._follow(beat, link))
+            refused = encode(self._sleep_listed_followers(beat, link))
             link.named = beat.context if refused == _NONE else b""
         now_us = self._now_us()
         longer_us = self._surroundings.lengthen(beat.sender, now_us + self._timing.promise_us)
@@ -210,14 +210,14 @@ class Sleep:
         )
         self._peers.add(META_SHARD, [echo])
 
-    def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
+    def _sleep_listed_followers(self, beat: Message, link: _Link) -> list[ShardId]:
         """Put the followers that a beat lists to sleep, and wake the sender's other followers on this node.
 
         Return the listed shards that refuse to sleep.
         """
         sleeping: dict[ShardId, GroupMember] = {}
         refused = []
-        for shard, term, index in decode(beat.context, _NAMED):
+        for shard, term, index in decode(beat.context, _BEAT_GROUPS):
             member = self._find(shard)
             if member and member.failure is None and rules.follower_may_sleep(member.raft, beat.sender, term, index):
                 self.changes += not member.asleep
@@ -244,13 +244,13 @@ class Sleep:
         """Wake a few followers of each lost node once their promise has expired, preferred candidates first."""
         for link in list(self._leaders.values()):
             link.silent_ticks += 1
-            link.lost |= link.silent_ticks >= PATIENCE * self._timing.election_ticks
+            link.lost |= link.silent_ticks >= LOST_AFTER_TIMEOUTS * self._timing.election_ticks
             if link.lost and self._now_us() >= link.beat_us + self._timing.promise_us:
                 if self._waits_for_meta(link):
                     link.waited_ticks += 1
                     continue
-                line = sorted(link.members.values(), key=lambda one: rules.place_in_line(one.raft, one.id))
-                for member in line[:WAKES_A_TICK]:
+                line = sorted(link.members.values(), key=lambda one: rules.campaign_rank(one.raft, one.id))
+                for member in line[:WAKES_PER_TICK]:
                     member.rouse()
 
     def _waits_for_meta(self, link: _Link) -> bool:
@@ -259,12 +259,12 @@ class Sleep:
         Their new leaders could not serve anyway without a timestamp from the meta shard's leader.
         """
         meta = self._find(META_SHARD)
-        if meta is None or len(link.members) <= WAKES_A_TICK or link.waited_ticks >= self._timing.election_ticks:
+        if meta is None or len(link.members) <= WAKES_PER_TICK or link.waited_ticks >= self._timing.election_ticks:
             return False
         return meta.lead is None or (meta.hurries and not meta.is_leader) or not meta.has_applied_own_term
 
 
-def _name_for(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:
+def _beat_item(node: int, leader: GroupMember) -> tuple[ShardId, int, int]:
     """Return a shard's item in a beat. A lagging member gets index 0 and refuses it, which wakes the leader."""
     return leader.id, leader.term, leader.last_index if rules.is_caught_up(leader.raft, node) else 0
 

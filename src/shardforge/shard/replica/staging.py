@@ -85,12 +85,12 @@ class SnapshotStager:
         message: Message,
         snapshot: Snapshot,
         fetched: Fetched,
-        before: asyncio.Task[None] | None,
+        previous_task: asyncio.Task[None] | None,
     ) -> None:
-        await finished([before])
+        await finished([previous_task])
         staged: Engine | None = None
         try:
-            staged = await self._state_for(message, snapshot)
+            staged = await self._fetch_state(message, snapshot)
             snapshot = as_fetched(snapshot, message.term, staged)
             self._staged = (snapshot.index, staged)
             if fetched(replace(message, snapshot=snapshot), staged):
@@ -103,7 +103,7 @@ class SnapshotStager:
             if staged is not None:
                 await self._drop(staged)
 
-    async def _state_for(self, message: Message, snapshot: Snapshot) -> Engine:
+    async def _fetch_state(self, message: Message, snapshot: Snapshot) -> Engine:
         fetch, sender = self._fetch, NodeId(message.sender)
         if sender not in fetch.siblings:
             fits = partial(stands_for, snapshot, message.term)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 PATIENCE_NS: Final = 2_000_000
 """The maximum time for which a turn is postponed while commands keep arriving."""
-FULL_NS: Final = 1_000_000_000
+SATURATED_NS: Final = 1_000_000_000
 
 
 class Turns:
@@ -49,27 +49,27 @@ class Turns:
         self._make_entries = make_entries
         self._replicas: dict[Replica, int] = {}
         """The replicas with queued commands, each with the earliest time its first command may have arrived."""
-        self._wanted = self._open = self._late_company = False
-        self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
+        self._wanted = self._open = self._had_late_joiner = False
+        self._scheduled_ns = self._turn_ns = self._tick_ns = self._futile_waits = 0
         self._commands = self._commands_before = 0
         """The number of commands that have requested the next turn, and the same for the previous turn."""
-        self._full_until_ns = 0
+        self._saturated_until_ns = 0
         self._reading = (0, 0)
         """When the CPU busy time was last read, and its value."""
 
     @property
     def gathers_most(self) -> bool:
         """Whether the gap reached its maximum within the last second, which means that the process is saturated."""
-        return self._clock.monotonic_ns() < self._full_until_ns
+        return self._clock.monotonic_ns() < self._saturated_until_ns
 
     def want(self) -> None:
         """Schedule a turn soon."""
         self._commands += 1
         if not self._wanted:
-            self._wanted, self._wanted_ns = True, self._clock.monotonic_ns()
-            asyncio.get_running_loop().call_soon(self._consider, 0)
-        elif not self._late_company:
-            self._late_company = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
+            self._wanted, self._scheduled_ns = True, self._clock.monotonic_ns()
+            asyncio.get_running_loop().call_soon(self._maybe_begin, 0)
+        elif not self._had_late_joiner:
+            self._had_late_joiner = is_late(self.gap_ns, self._clock.monotonic_ns() - self._turn_ns)
 
     def join(self, replica: Replica) -> None:
         """Add a replica that has queued a command to the next turn."""
@@ -95,15 +95,15 @@ class Turns:
         if self._replicas and not self._wanted:
             self.want()
 
-    def _consider(self, seen: int) -> None:
+    def _maybe_begin(self, commands_seen: int) -> None:
         now_ns = self._clock.monotonic_ns()
         if now_ns - self._tick_ns >= TICK_NS:
             self._tick(now_ns)
-        left_ns = self._turn_ns + self.gap_ns - now_ns
-        if left_ns * 2 > STEP_NS:  # timers have millisecond resolution
-            asyncio.get_running_loop().call_later(left_ns / 1e9, self._end_gap)
-        elif self._commands > seen and now_ns - self._wanted_ns < PATIENCE_NS:
-            asyncio.get_running_loop().call_soon(self._consider, self._commands)
+        remaining_ns = self._turn_ns + self.gap_ns - now_ns
+        if remaining_ns * 2 > STEP_NS:  # timers have millisecond resolution
+            asyncio.get_running_loop().call_later(remaining_ns / 1e9, self._end_gap)
+        elif self._commands > commands_seen and now_ns - self._scheduled_ns < PATIENCE_NS:
+            asyncio.get_running_loop().call_soon(self._maybe_begin, self._commands)
         else:
             self._begin()
 
@@ -112,17 +112,17 @@ class Turns:
         # On a lone process whose turns have one entry each, an entry costs less than idling through a gap.
         is_costly, self._several_entries = self._several_entries or not self.is_alone(), False
         # The busy share matters only in this case. Not reading it otherwise saves system calls for a single client.
-        if is_costly and self._late_company:
+        if is_costly and self._had_late_joiner:
             before, self._reading = self._reading, (now_ns, sum(self._clock.busy_ns()))
             share = (self._reading[1] - before[1]) / (now_ns - before[0])
-        self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)
-        self._tick_ns, self._late_company = now_ns, False
+        self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._had_late_joiner)
+        self._tick_ns, self._had_late_joiner = now_ns, False
         if self.gap_ns == GAP_NS_MAX:
-            self._full_until_ns = now_ns + FULL_NS
+            self._saturated_until_ns = now_ns + SATURATED_NS
 
     def _end_gap(self) -> None:
-        self._vain_waits = self._vain_waits + 1 if self._commands == self._commands_before else 0
-        if self._vain_waits >= VAIN_WAITS_MAX:
+        self._futile_waits = self._futile_waits + 1 if self._commands == self._commands_before else 0
+        if self._futile_waits >= VAIN_WAITS_MAX:
             self.gap_ns, self._tick_ns = 0, self._clock.monotonic_ns() + UNPACED_NS
         self._begin()
 

@@ -63,9 +63,9 @@ class Checkpoints:
             return await self._own(shard, rows, timestamp, folder)
         if (owner := await owner_of(self._machine, shard)) is None:
             return False
-        wanted = Wanted(shard.descriptor, list(rows), timestamp, str(folder))
+        request = Wanted(shard.descriptor, list(rows), timestamp, str(folder))
         try:
-            return await self._calls.to(owner, LINK, wanted)
+            return await self._calls.to(owner, LINK, request)
         except DatabaseError as error:
             log.info(
                 "node %d could not link the files of shard %d, so its rows are fetched: %s", owner, shard.id, error
@@ -89,20 +89,20 @@ class Checkpoints:
                 raise
         return is_unchanged()
 
-    async def _on_link(self, wanted: Wanted) -> bool:
-        shard, folder = self._client.router.shard_of(wanted.shard.span.start), Path(wanted.folder)
-        if (shard.id, shard.descriptor.epoch) != (wanted.shard.id, wanted.shard.epoch):
+    async def _on_link(self, request: Wanted) -> bool:
+        shard, folder = self._client.router.shard_of(request.shard.span.start), Path(request.folder)
+        if (shard.id, shard.descriptor.epoch) != (request.shard.id, request.shard.epoch):
             return False
         # Build it outside the job's folder. If the job ended and removed that folder, RocksDB's error would look like
         # corruption.
-        beside = folder.parent.with_name(f"{folder.parent.name}.{folder.name}")
+        staging_folder = folder.parent.with_name(f"{folder.parent.name}.{folder.name}")
         try:
-            if is_made := await self._own(shard, wanted.rows, wanted.timestamp, beside):
-                await self._blocking.run(partial(beside.rename, folder))
+            if is_created := await self._own(shard, request.rows, request.timestamp, staging_folder):
+                await self._blocking.run(partial(staging_folder.rename, folder))
         except MovedError:
             return False
         except OSError as error:
             raise failure(error, "link the files of a replica") from error
         finally:
-            await self._blocking.run(partial(shutil.rmtree, beside, ignore_errors=True))
-        return is_made
+            await self._blocking.run(partial(shutil.rmtree, staging_folder, ignore_errors=True))
+        return is_created

@@ -32,12 +32,12 @@ class CommitEnds:
     def __init__(self, clock: Clock, tasks: Tasks) -> None:
         self._clock = clock
         self._tasks = tasks
-        self._avoided_until_ns = 0
+        self._bypass_until_ns = 0
 
     def watch(self, mirror: LeaderMirror, timestamp: int) -> Later[Done] | None:
         """Return a future for the end of the commits that block reads at `timestamp`, or None to call instead."""
         txns = mirror.pending_below(timestamp)
-        if len(txns) < BUSY_COMMITS or self._clock.monotonic_ns() < self._avoided_until_ns:
+        if len(txns) < BUSY_COMMITS or self._clock.monotonic_ns() < self._bypass_until_ns:
             return None
         ended: Later[Done] = Later()
         self._tasks.spawn(self._until_ended(mirror, txns)).add_done_callback(lambda _: ended.settle(DONE))
@@ -48,6 +48,6 @@ class CommitEnds:
         while mirror.has_pending(txns):
             now_ns = self._clock.monotonic_ns()
             if now_ns >= deadline_ns:
-                self._avoided_until_ns = now_ns + AVOIDED_NS
+                self._bypass_until_ns = now_ns + AVOIDED_NS
                 return
             await self._clock.sleep(LOOK_SECONDS)

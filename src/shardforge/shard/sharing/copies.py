@@ -29,7 +29,7 @@ from shardforge.shard.sharing.mirrors import Mirroring, Mirrors
 from shardforge.shard.sharing.read_indexes import ReadIndexes
 from shardforge.shard.sharing.snapshots import SnapshotSource
 
-OWN_MISSES: Final = 2
+OWN_COPY_MISSES: Final = 2
 """A process starts reading its own follower on its second read of the shard."""
 STREAK_MAX: Final = 16
 
@@ -100,7 +100,7 @@ class Copies:
         if isinstance(copy, LeaderMirror):
             return self._commit_ends.watch(copy, timestamp)
         copy.note_miss(self._clock.monotonic_ns())
-        if not copy.lacks_proof(timestamp):
+        if not copy.is_behind_read_index(timestamp):
             return None
         self._snapshots.follow(shard)
         return self._indexes.fetch(shard, timestamp)
@@ -123,7 +123,7 @@ class Copies:
     def _on_miss(self, shard: Shard) -> None:
         """Count a read that found no copy, and open one if such reads are frequent."""
         shard.misses += 1
-        if shard.misses < OWN_MISSES or not shard.tenure or shard.retired:
+        if shard.misses < OWN_COPY_MISSES or not shard.tenure or shard.retired:
             return
         if self._indexes.own_copy(shard) is not None:
             self._snapshots.follow(shard)

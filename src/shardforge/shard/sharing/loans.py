@@ -20,7 +20,7 @@ from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.calls.copies import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, WRITING_MUCH, Board, Page
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_FOOTPRINT, REMOVED, WRITING, WRITING_MUCH, Board, Page
 from shardforge.shard.copies.pending_keys import listed_keys, running
 from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.leader.leader import Leader
@@ -106,7 +106,7 @@ class _Commits(PendingWatcher):
     def prewritten(self, commit: PendingCommit) -> None:
         board, keys = self._loan.board, listed_keys(commit, self._pending)
         if keys is None or not board.try_post(PREWRITTEN, commit.txn, commit.floor, keys):
-            board.post(PREWRITTEN_MANY, commit.txn, commit.floor, unbroken(commit.footprint))
+            board.post(PREWRITTEN_FOOTPRINT, commit.txn, commit.floor, unbroken(commit.footprint))
 
     def removed(self, txn: TxnId) -> None:
         self._loan.board.post(REMOVED, txn, 0, None)
@@ -182,10 +182,10 @@ class Loans:
         if not free or replica.machine.writing_in_steps or not self._may_lend(replica):
             raise _refusal(replica.id)
         loan = self._loans[replica.id] = Loan(replica, leader, self._page.boards[free[0]], free[0])
-        _ = self._tasks.spawn(self._until_unwanted(loan))
+        _ = self._tasks.spawn(self._expire_loan(loan))
         return loan
 
-    async def _until_unwanted(self, loan: Loan) -> None:
+    async def _expire_loan(self, loan: Loan) -> None:
         try:
             while loan.seconds_left > 0 and not loan.is_over and self._may_lend(loan.replica):
                 await self._clock.sleep(1)

@@ -30,10 +30,10 @@ from shardforge.storage.newest_cache import NewestCache
 MIRRORS_MAX: Final = 32
 LOOK_SECONDS: Final = 0.1
 """The interval at which a mirror reads its notes, so that the ring buffer does not overwrite them first."""
-PERIOD_LOOKS: Final = 30
+POLLS_PER_PERIOD: Final = 30
 """After this many polls, a mirror renews its loan, releases deleted files, and has its benefit evaluated."""
 IDLE_PERIODS_MAX: Final = 10
-KEYS_A_READ: Final = 10
+KEYS_PER_READ: Final = 10
 """Processing this many written keys costs as much as the call that one read saves."""
 FREE_KEYS: Final = 3_000
 """The number of written keys that a mirror may process per period without any reads."""
@@ -98,25 +98,25 @@ class Mirrors:
         if shard not in self._busy and self._places:
             self._busy.add(shard)
             self._places -= 1
-            _ = self._tasks.spawn(self._attend(shard))
+            _ = self._tasks.spawn(self._run_mirror(shard))
 
-    async def _attend(self, shard: Shard) -> None:
-        is_wanted = True
+    async def _run_mirror(self, shard: Shard) -> None:
+        was_worthwhile = True
         try:
             owner = await owner_of(self._with.machine, shard)
-            is_wanted = owner is not None and await self._keep(shard, await self._open(shard, owner))
+            was_worthwhile = owner is not None and await self._serve_reads(shard, await self._open(shard, owner))
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
             # A shortage of open files is likely to persist.
-            is_wanted = not isinstance(error, DatabaseError) or error.sqlstate != "53000"
+            was_worthwhile = not isinstance(error, DatabaseError) or error.sqlstate != "53000"
         except Exception:  # the shard must remain eligible for another mirror
             log.exception("the mirror of shard %d failed with an internal error", shard.id)
-            is_wanted = False
+            was_worthwhile = False
         self._places += 1
-        await self._clock.sleep(PAUSES.first if is_wanted else self._longer_pause(shard.id))
+        await self._clock.sleep(PAUSES.first if was_worthwhile else self._next_backoff(shard.id))
         self._busy.discard(shard)
 
-    def _longer_pause(self, shard: ShardId) -> float:
+    def _next_backoff(self, shard: ShardId) -> float:
         pause = self._pauses[shard] = PAUSES.after(self._pauses.get(shard, 0.0)) or PAUSES.first
         return pause
 
@@ -133,7 +133,7 @@ class Mirrors:
             return LeaderMirror(owner, lent, board, engine, cache, self._clock, lambda: self._oracle.last)
         return Mirror(owner, lent, board, engine, cache)
 
-    async def _keep(self, shard: Shard, mirror: Mirror) -> bool:
+    async def _serve_reads(self, shard: Shard, mirror: Mirror) -> bool:
         """Serve reads from a mirror until it ends, then close it. Return False if it was not worth its cost."""
         try:
             if not shard.retired and mirror.catch_up():
@@ -142,8 +142,8 @@ class Mirrors:
             while shard.copy is mirror and mirror.is_usable and idle_periods < IDLE_PERIODS_MAX:
                 self._usage[mirror] = mirror.engine.memory()
                 reads, keys = mirror.reads, mirror.keys_noted
-                await self._follow(shard, mirror)
-                if mirror.keys_noted - keys > FREE_KEYS + KEYS_A_READ * (mirror.reads - reads):
+                await self._poll_for_period(shard, mirror)
+                if mirror.keys_noted - keys > FREE_KEYS + KEYS_PER_READ * (mirror.reads - reads):
                     return False
                 idle_periods = 0 if mirror.reads > reads else idle_periods + 1
                 if not idle_periods and mirror.is_usable:
@@ -158,12 +158,12 @@ class Mirrors:
             self._client.host.cache_memory.leave(mirror.cache)
             mirror.engine.close()
 
-    async def _follow(self, shard: Shard, mirror: Mirror) -> None:
+    async def _poll_for_period(self, shard: Shard, mirror: Mirror) -> None:
         """Keep a mirror up to date for one period, or until it ends."""
-        for look in range(1, PERIOD_LOOKS + 1):
+        for poll in range(1, POLLS_PER_PERIOD + 1):
             await self._clock.sleep(LOOK_SECONDS)
             mirror.read_notes()
-            if mirror.is_due or look == PERIOD_LOOKS:
+            if mirror.is_due or poll == POLLS_PER_PERIOD:
                 mirror.catch_up()
             if shard.copy is not mirror or not mirror.is_usable:
                 return

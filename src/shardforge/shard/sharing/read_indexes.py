@@ -37,7 +37,7 @@ APPLIED: Final = Method("copies.applied", tuple[int, int], NOTHING, OWNER_SECOND
 """Asks an owner to respond once its replica of a shard has applied an entry."""
 
 
-def _lagging() -> ConsensusError:
+def _lagging_error() -> ConsensusError:
     return ConsensusError("the replica on this machine lags behind its leader")
 
 
@@ -65,7 +65,7 @@ class ReadIndexes:
         self._calls = calls
         self._clock = clock
         self._tasks = tasks
-        self._questions: dict[Shard, _Questions] = {}
+        self._requests: dict[Shard, _Questions] = {}
         calls.answer(READ_INDEX, self._on_read_index)
         calls.answer(APPLIED, self._on_applied)
 
@@ -84,75 +84,75 @@ class ReadIndexes:
 
     def fetch(self, shard: Shard, timestamp: int) -> Later[Done] | None:
         """Try to make a shard's copy readable at a timestamp. Return a future, or None after a recent failure."""
-        questions = self._questions.get(shard)
-        if questions is None:
+        requests = self._requests.get(shard)
+        if requests is None:
             shard.listeners.append(partial(self._forget, shard))
-            questions = self._questions[shard] = _Questions(self, shard)
-        if self._clock.monotonic_ns() < questions.avoided_until_ns:
+            requests = self._requests[shard] = _Questions(self, shard)
+        if self._clock.monotonic_ns() < requests.avoided_until_ns:
             return None
-        questions.wanted = max(questions.wanted, timestamp)
-        return questions.rounds.join_last() if timestamp <= questions.asked else questions.rounds.join()
+        requests.wanted = max(requests.wanted, timestamp)
+        return requests.rounds.join_last() if timestamp <= requests.asked else requests.rounds.join()
 
     def _forget(self, shard: Shard) -> None:
-        del self._questions[shard]
+        del self._requests[shard]
 
-    def begin_round(self, shard: Shard, questions: _Questions, reply: Reply[Done]) -> None:
+    def begin_round(self, shard: Shard, requests: _Questions, reply: Reply[Done]) -> None:
         """Start one round for all waiters. If a read index came with their snapshot, just wait for its entry."""
         copy = shard.copy
-        if copy is None or not copy.lacks_proof(questions.wanted):
+        if copy is None or not copy.is_behind_read_index(requests.wanted):
             reply(DONE)
             return
-        offer = copy.offer_for(questions.wanted)
-        questions.asked = self._oracle.last if offer is None else offer.timestamp
+        offer = copy.read_index_for(requests.wanted)
+        requests.asked = self._oracle.last if offer is None else offer.timestamp
         ended: Later[Done] = Later()
-        ended.settle_by(self._tasks.spawn(self._round(shard, copy, questions, Timestamp(questions.asked), offer)))
+        ended.settle_by(self._tasks.spawn(self._round(shard, copy, requests, Timestamp(requests.asked), offer)))
         ended.then(lambda _: reply(DONE))  # after a failure, the readers' own calls to the leader report the cause
 
     async def _round(
-        self, shard: Shard, copy: Copy, questions: _Questions, timestamp: Timestamp, offer: ReadIndex | None
+        self, shard: Shard, copy: Copy, requests: _Questions, timestamp: Timestamp, offer: ReadIndex | None
     ) -> Done:
         try:
             if isinstance(copy, OwnCopy):
                 offer = offer or await shard.ask(AskReadIndex(timestamp, copy.owner))
                 copy.offer(offer, self._oracle.hear)
-                await _applied(copy.machine, offer.index)
+                await _wait_applied(copy.machine, offer.index)
             elif offer is None:
-                asked = shard.descriptor.span.start, shard.tenure, timestamp
+                request = shard.descriptor.span.start, shard.tenure, timestamp
                 method = READ_INDEX._replace(seconds=OWNER_SECONDS + self.client.distance_seconds(shard.node))
-                offer = await self._calls.to(copy.owner, method, asked)
+                offer = await self._calls.to(copy.owner, method, request)
                 copy.offer(offer, self._oracle.hear)
             else:
                 await self._calls.to(copy.owner, APPLIED, (shard.id, offer.index))
         except DatabaseError:
-            questions.avoided_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
+            requests.avoided_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
             raise
         return DONE
 
     # ---- the owner's side ------------------------------------------------------------------------
 
-    async def _on_read_index(self, asked: tuple[bytes, int, int]) -> ReadIndex:
-        start, tenure, timestamp = asked
+    async def _on_read_index(self, request: tuple[bytes, int, int]) -> ReadIndex:
+        start, tenure, timestamp = request
         self._oracle.hear(timestamp)
         shard = self.client.router.shard_of(start)
         copy = self.own_copy(shard) if shard.tenure == tenure else None
         if copy is None:
-            raise _lagging()
+            raise _lagging_error()
         copy.note_miss(self._clock.monotonic_ns())
-        if copy.lacks_proof(timestamp) and (attempt := self.fetch(shard, timestamp)):
+        if copy.is_behind_read_index(timestamp) and (attempt := self.fetch(shard, timestamp)):
             await attempt.wait()
-        if copy.lacks_proof(timestamp) or copy.reached is None:
-            raise _lagging()
+        if copy.is_behind_read_index(timestamp) or copy.reached is None:
+            raise _lagging_error()
         return copy.reached
 
-    async def _on_applied(self, asked: tuple[int, int]) -> None:
-        replica = self.client.host.find(ShardId(asked[0]))
+    async def _on_applied(self, request: tuple[int, int]) -> None:
+        replica = self.client.host.find(ShardId(request[0]))
         if replica is None:
-            raise _lagging()
-        await _applied(replica.machine, asked[1])
+            raise _lagging_error()
+        await _wait_applied(replica.machine, request[1])
 
 
-async def _applied(machine: StateMachine, index: int) -> None:
+async def _wait_applied(machine: StateMachine, index: int) -> None:
     """Wait until a replica has applied an entry. Raises ConsensusError on timeout."""
     applied = Signal()
     if machine.when_applied(index, applied.send) and not await applied.wait(APPLY_SECONDS):
-        raise _lagging()
+        raise _lagging_error()

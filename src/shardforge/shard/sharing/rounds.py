@@ -57,11 +57,11 @@ class Rounds[T]:
 
     def _plan(self) -> None:
         if not self._under_way:
-            self._hurry()
+            self._send_soon()
         elif self._timer is None and len(self._under_way) < UNDER_WAY_MAX:
-            self._timer = asyncio.get_running_loop().call_later(OVERLAP_SECONDS, self._hurry)
+            self._timer = asyncio.get_running_loop().call_later(OVERLAP_SECONDS, self._send_soon)
 
-    def _hurry(self) -> None:
+    def _send_soon(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -34,7 +34,7 @@ from shardforge.shard.transport.wire import decode, decoder_of, encode
 
 SNAPSHOT: Final = Method("copies.snapshot", list[CopyName], SnapshotTime, 0.1)
 """Asks the machine's first process to get a snapshot from the controller."""
-COMPANY_NS: Final = 5_000_000
+CONCURRENT_REQUEST_NS: Final = 5_000_000
 """A process goes through the first process only if another asked within this time. A single client skips that hop."""
 AVOIDED_NS: Final = 1_000_000_000
 """A first process that did not respond in time is bypassed for this long."""
@@ -67,8 +67,8 @@ class SnapshotSource:
         self._followed: list[_Followed] = []
         self._for_others: dict[CopyName, None] = {}
         """The copies whose read indexes other processes have requested for the next round."""
-        self._avoided_until_ns = 0
-        client.network.serve(SNAPSHOT.name, self._on_question)
+        self._bypass_until_ns = 0
+        client.network.serve(SNAPSHOT.name, self._on_snapshot_request)
 
     def try_now(self) -> Timestamp:
         """Return a snapshot timestamp if no message is needed, otherwise 0."""
@@ -93,32 +93,32 @@ class SnapshotSource:
 
     def _ask(self, reply: Reply[SnapshotTime]) -> None:
         names, self._for_others = self._for_others, {}
-        shards = self._read_lately(names)
-        take = partial(self._take, shards, reply)
+        shards = self._add_followed_copies(names)
+        on_outcome = partial(self._take, shards, reply)
         first = self._first_process()
         if first:
             seconds = SNAPSHOT.seconds + self._client.distance_seconds(self._controller().node)
-            asked = self._client.network.call(first, SNAPSHOT.name, encode(list(names)), seconds)
-            asked.add_done_callback(partial(self._passed_on, list(names), take))
+            future = self._client.network.call(first, SNAPSHOT.name, encode(list(names)), seconds)
+            future.add_done_callback(partial(self._on_relay_done, list(names), on_outcome))
         else:
-            self._ask_controller(list(names), take)
+            self._ask_controller(list(names), on_outcome)
 
-    def _read_lately(self, names: dict[CopyName, None]) -> list[Shard]:
+    def _add_followed_copies(self, names: dict[CopyName, None]) -> list[Shard]:
         """Add the followed copies to `names`, and return their shards.
 
         Stop following copies that are not being read.
         """
-        kept: list[_Followed] = []
+        still_read: list[_Followed] = []
         for one in self._followed:
             shard, copy = one.shard, one.shard.copy
             if copy is not None:
                 one.unread_rounds = one.unread_rounds + 1 if copy.reads == one.reads else 0
                 one.reads = copy.reads
                 if one.unread_rounds <= UNREAD_ROUNDS_MAX:
-                    kept.append(one)
+                    still_read.append(one)
                     names[CopyName(shard.id, shard.tenure, copy.owner)] = None
-        self._followed = kept
-        return [one.shard for one in kept]
+        self._followed = still_read
+        return [one.shard for one in still_read]
 
     def _first_process(self) -> NodeId:
         """Publish that this process is asking. Return the first process if the request should go through it, or 0."""
@@ -129,15 +129,15 @@ class SnapshotSource:
         machine.own.post_asked(now_ns)
         if machine.first is machine.own or machine.first.node == self._controller().node:
             return NodeId(0)
-        has_company = now_ns - machine.others_asked_ns() < COMPANY_NS
-        return machine.first.node if has_company and now_ns >= self._avoided_until_ns else NodeId(0)
+        has_concurrent = now_ns - machine.others_asked_ns() < CONCURRENT_REQUEST_NS
+        return machine.first.node if has_concurrent and now_ns >= self._bypass_until_ns else NodeId(0)
 
-    def _passed_on(self, names: list[CopyName], reply: Reply[SnapshotTime], asked: asyncio.Future[bytes]) -> None:
-        if asked.cancelled() or asked.exception() is not None:
-            self._avoided_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
+    def _on_relay_done(self, names: list[CopyName], reply: Reply[SnapshotTime], future: asyncio.Future[bytes]) -> None:
+        if future.cancelled() or future.exception() is not None:
+            self._bypass_until_ns = self._clock.monotonic_ns() + AVOIDED_NS
             self._ask_controller(names, reply)
         else:
-            reply(decode(asked.result(), _TIMES))
+            reply(decode(future.result(), _TIMES))
 
     def _ask_controller(self, names: list[CopyName], reply: Reply[SnapshotTime]) -> None:
         self._controller().call(AskSnapshot(names), partial(self._answered, names, reply))
@@ -162,16 +162,16 @@ class SnapshotSource:
 
     # ---- the first process's side ----------------------------------------------------------------
 
-    def _on_question(self, _sender: NodeId, body: bytes) -> Awaitable[bytes]:
+    def _on_snapshot_request(self, _sender: NodeId, body: bytes) -> Awaitable[bytes]:
         names: list[CopyName] = decode(body, _NAMES)
         self._for_others.update(dict.fromkeys(names))
         answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         later: Later[SnapshotTime] = self.rounds.join()
-        later.then(partial(_pass_back, answer))
+        later.then(partial(_respond, answer))
         return answer
 
 
-def _pass_back(answer: asyncio.Future[bytes], outcome: SnapshotTime | DatabaseError) -> None:
+def _respond(answer: asyncio.Future[bytes], outcome: SnapshotTime | DatabaseError) -> None:
     if isinstance(outcome, SnapshotTime):
         settle(answer, encode(outcome))
     elif not answer.done():

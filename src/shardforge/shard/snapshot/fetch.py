@@ -44,7 +44,7 @@ ATTEMPTS = 4
 """The maximum attempts for one piece. After the last one fails, the leader starts over with a newer state."""
 PAUSE_SECONDS = 0.25
 TAKEN_SECONDS = 0.5
-BESIDE_SECONDS = IDLE_SECONDS / 2
+SIBLING_SECONDS = IDLE_SECONDS / 2
 """The timeout for hard-linking the files of a replica in another process on this machine.
 
 A longer attempt would outlast the leader's pinned state, and the leader's next snapshot announcement would cancel it.
@@ -60,16 +60,16 @@ class RateLimiter:
 
     def __init__(self, bytes_per_second: float) -> None:
         self._rate = bytes_per_second
-        self._free = 0.0
+        self._next_free_at = 0.0
         """The time at which the bytes transferred so far would be complete at the configured rate."""
 
     def wait(self, now: float) -> float:
         """Return how many seconds the next piece has to wait."""
-        return max(0.0, self._free - now)
+        return max(0.0, self._next_free_at - now)
 
     def took(self, size: int, now: float) -> None:
         """Account for transferred bytes. Unused capacity does not accumulate."""
-        self._free = max(self._free, now) + size / self._rate
+        self._next_free_at = max(self._next_free_at, now) + size / self._rate
 
 
 class Staging(Protocol):
@@ -93,7 +93,7 @@ class Fetch:
         """The other processes of this machine, whose files can be hard-linked."""
         self.pulled: dict[ShardId, int] = {}
         """The bytes received so far for each snapshot that is being pulled."""
-        self._pace = pace
+        self._limiter = pace
         self._counters = counters
         self._network = network
         self._blocking = blocking
@@ -136,7 +136,7 @@ class Fetch:
         """Return a staged engine from a member on this machine, if it has a state that `fits` now or shortly."""
         siblings = [node for node in self.siblings if node in members]
         try:
-            async with asyncio.timeout(BESIDE_SECONDS):
+            async with asyncio.timeout(SIBLING_SECONDS):
                 while siblings:
                     staged, is_kept = await self.present(siblings, shard, staging, links=True), False
                     try:
@@ -154,18 +154,18 @@ class Fetch:
 
     async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging, links: bool) -> Engine | None:
         """Fetch the state as files. Return None if it has to be pulled as key-value pairs instead."""
-        whole = pack(PullFiles(shard, pin, staging.kind))
-        files = await self._ask(node, shard, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
+        request = pack(PullFiles(shard, pin, staging.kind))
+        files = await self._ask(node, shard, LIST_FILES, request, lambda answer: unpack(answer, list[ListedFile]))
         if not files:
             return None
-        place = await self._ask(node, shard, PLACE, whole, os.fsdecode) if links else ""
+        link_path = await self._ask(node, shard, PLACE, request, os.fsdecode) if links else ""
         target = staging.receive()
         try:
-            for file in await self._on_disk(partial(target.begin, files, place)):
+            for file in await self._on_disk(partial(target.begin, files, link_path)):
                 await self._pull_file(node, PullFile(shard, pin, file.name, 0), file, target)
             staged = await self._on_disk(target.finish)
             with suppress(DatabaseError):  # otherwise the sender releases the files after a timeout
-                await self._network.call(node, TAKEN, whole, TAKEN_SECONDS)
+                await self._network.call(node, TAKEN, request, TAKEN_SECONDS)
         except BaseException as error:
             await self._blocking.run(target.drop)
             if not isinstance(error, DatabaseError) or error.sqlstate not in _UNREADABLE:
@@ -211,12 +211,12 @@ class Fetch:
     ) -> T:
         """Make a rate-limited call, and retry it if its response is lost or corrupt."""
         for attempt in range(ATTEMPTS):
-            await self._clock.sleep(self._pace.wait(self._now()))
+            await self._clock.sleep(self._limiter.wait(self._now()))
             try:
                 answer = await self._network.call(node, method, body, TIMEOUT_SECONDS)
                 self._counters.received_bytes += len(answer)
                 self.pulled[shard] = self.pulled.get(shard, 0) + len(answer)
-                self._pace.took(len(answer), self._now())
+                self._limiter.took(len(answer), self._now())
                 return unpacked(answer)
             except DatabaseError as error:
                 if error.sqlstate == "55000" or attempt + 1 == ATTEMPTS:

@@ -105,7 +105,7 @@ class Pins:
         if pinned.exporter is None:
             return []
         if pinned.export is None:
-            pinned.export = spawn(_exported(pinned.exporter, kind))
+            pinned.export = spawn(_try_export(pinned.exporter, kind))
         export = await shielded(pinned.export)
         return [] if export is None else list(export.files)
 
@@ -122,8 +122,8 @@ class Pins:
         if export is None or size is None or not 0 <= offset <= size:
             raise StorageError("the snapshot has no such file", "55000")
         # A file that holds the pieces of a bulk load may have grown since it was listed, so stop at the listed size.
-        wanted = min(self._piece_bytes, size - offset)
-        return await self._read(pinned, partial(_read_file, export, name, offset, wanted))
+        length = min(self._piece_bytes, size - offset)
+        return await self._read(pinned, partial(_read_file, export, name, offset, length))
 
     def taken(self, number: int, node: NodeId, now: float) -> None:
         """Record that a node has built an engine from a state's files."""
@@ -161,15 +161,15 @@ class Pins:
         if export is not None:
             _ = self._removals.spawn(self._remove(export))
 
-    async def _remove(self, making: asyncio.Task[Export | None]) -> None:
+    async def _remove(self, export_task: asyncio.Task[Export | None]) -> None:
         try:
-            if (export := await making) is not None:
+            if (export := await export_task) is not None:
                 await self._blocking.run(export.close)
         except OSError as error:
             log.info("could not remove the files of a snapshot; the next start will: %s", error)
 
 
-async def _exported(exporter: Exporter, kind: str) -> Export | None:
+async def _try_export(exporter: Exporter, kind: str) -> Export | None:
     try:
         return await exporter(kind)
     # Sending pairs may still work: it needs no disk space, and does not read files that hold only removed data.

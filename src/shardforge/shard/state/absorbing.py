@@ -18,13 +18,13 @@ from shardforge.storage.batches import Batch, Versions
 from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Write
 
-ABSORBED_KEPT: Final = 100
+ABSORBED_MAX: Final = 100
 """How many absorbed shards a shard remembers. Older ones have long been removed from all nodes."""
 
 
 def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
     """Return the descriptor of a shard after a Merge."""
-    absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
+    absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_MAX:]
     span = shard.span.joined(command.span)
     return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
 
@@ -43,9 +43,9 @@ def stretches_of(command: Absorb) -> list[Stretch]:
     return found
 
 
-def emptied_by(command: Absorb) -> list[Bounds]:
+def spans_to_clear(command: Absorb) -> list[Bounds]:
     """Return the engine spans to clear before the command's pairs are stored."""
-    return mvcc.everything_of(command.span.start, command.span.end) if command.first else list(command.cleared)
+    return mvcc.all_spans_of(command.span.start, command.span.end) if command.first else list(command.cleared)
 
 
 def outside(batch: Batch, spans: list[Bounds]) -> list[Write | Versions]:

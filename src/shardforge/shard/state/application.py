@@ -90,7 +90,7 @@ CLEARED_KEYS_MAX = limits.declare(__name__, "CLEARED_KEYS_MAX", 2000, small=5)
 """Up to this many versions are deleted individually, since a range tombstone needs a flush and ends all mirrors."""
 RESOLVED_BYTES_MANY = limits.declare(__name__, "RESOLVED_BYTES_MANY", 4096, small=100)
 RESOLVED_KEYS_MANY = limits.declare(__name__, "RESOLVED_KEYS_MANY", 100, small=2)
-REFUSED_KEPT = 100_000
+REFUSED_WINDOW = 100_000
 """The applied state lists the rejected commands among this many most recent commands of Runs."""
 
 type Prepared = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
@@ -287,8 +287,8 @@ class Application:
     def _resolve_parcel(self, command: Resolve | Link, parcel: Prepare) -> None:
         keys = set(command.keys)
         writes = [write for write in parcel.writes if write[0] in keys]
-        rest = [write for write in parcel.writes if write[0] not in keys]
-        self._put_parcel(command.txn, replace(parcel, writes=rest) if rest else None)
+        unresolved = [write for write in parcel.writes if write[0] not in keys]
+        self._put_parcel(command.txn, replace(parcel, writes=unresolved) if unresolved else None)
         self.promised -= sum([len(write[1] or b"") for write in writes])
         if command.timestamp:
             self._put_versions(writes, command.timestamp)
@@ -343,10 +343,10 @@ class Application:
         if command.deletions_since:
             # A key's newest tombstone is listed first, and must be written last.
             for key in reversed(command.engine_keys):
-                remembered = mvcc.remembered_deletion(key, command.deletions_since)
+                remembered = mvcc.deletion_record_write(key, command.deletions_since)
                 if remembered is not None:
                     self.batch.append(remembered)
-        self._keep_from(command.horizon, Ledger(command.horizon))
+        self._raise_gc_threshold(command.horizon, Ledger(command.horizon))
         return _APPLIED
 
     def _age(self, command: Age) -> Outcome:
@@ -380,10 +380,10 @@ class Application:
             pieces = mvcc.pieces_of(start, end)  # left by an abandoned load
             if self._reader.first(*pieces) is not None:
                 self.cleared.append(pieces)
-        self._keep_from(command.horizon, Ledger())
+        self._raise_gc_threshold(command.horizon, Ledger())
         return _APPLIED
 
-    def _present_ledger(self) -> Ledger:
+    def _current_ledger(self) -> Ledger:
         return self.ledger or ledger_of(self._reader)
 
     def _put_ledger(self, ledger: Ledger) -> None:
@@ -391,22 +391,22 @@ class Application:
         self.batch.append(put_ledger(ledger))
 
     def _miss(self, command: Miss) -> Outcome:
-        ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.incarnations, command.lock_epoch)))
+        ledger = self._current_ledger().joined(Ledger(missed=dict.fromkeys(command.incarnations, command.lock_epoch)))
         missed = {one: lock_epoch for one, lock_epoch in ledger.missed.items() if one not in command.dead}
         self._put_ledger(replace(ledger, missed=missed))
         return _APPLIED
 
     def _enrol(self, command: Enrol) -> Outcome:
-        ledger = self._present_ledger()
+        ledger = self._current_ledger()
         if command.follows != ledger.roster.version:
             return Outcome.REFUSED
         self._put_ledger(replace(ledger, roster=command.roster))
         return _APPLIED
 
-    def _keep_from(self, horizon: Timestamp, further: Ledger) -> None:
+    def _raise_gc_threshold(self, horizon: Timestamp, further: Ledger) -> None:
         # Replicas replay different parts of an old log, so only the `Miss` of a first tenure creates a ledger.
         if (horizon or further.missed) and (self.ledger is not None or self._reader.get(mvcc.LEDGER_KEY) is not None):
-            self._put_ledger(self._present_ledger().joined(further))
+            self._put_ledger(self._current_ledger().joined(further))
         if horizon > self.gc_threshold and horizon > mvcc.gc_threshold(self._reader):
             self.gc_threshold = horizon
             self.batch.append(mvcc.put_gc_threshold(horizon))
@@ -433,7 +433,7 @@ class Application:
         if command.number and command.number != self.number + 1:  # a late duplicate would undo a later part
             return _APPLIED if command.number <= self.number else Outcome.REFUSED
         self.number = max(self.number, command.number)
-        if spans := absorbing.emptied_by(command):
+        if spans := absorbing.spans_to_clear(command):
             self.batch = absorbing.outside(self.batch, spans)
             self.cleared += spans
         self.batch += [*[(key, None) for key in command.removed], *command.pairs]
@@ -452,7 +452,7 @@ class Application:
         self.merged = True
         self.batch += command.receipts
         self.dirt = self.dirt.widened(command.dirty, self.batch)
-        self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
+        self._raise_gc_threshold(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
         self.batch.append(put_description(self.shard))
         return _APPLIED
 
@@ -499,13 +499,13 @@ class Application:
             self.assembled.append((key, target))
             if self._reader.get(keys[0]) is not None:  # the fragments of a term are removed together
                 value = self._reader.written_ahead(target, command.fragments)
-        value = value or self._joined(keys)
+        value = value or self._join_fragments(keys)
         if value is None:
             return Outcome.REFUSED
         writes[command.place] = key, value
         return self.apply(replace(inner, writes=writes))
 
-    def _joined(self, keys: Sequence[bytes]) -> bytes | None:
+    def _join_fragments(self, keys: Sequence[bytes]) -> bytes | None:
         """Return the concatenation of these fragments, or None if any is missing."""
         found: list[bytes] = []
         for key in keys:
@@ -531,7 +531,7 @@ class Application:
         for one in command.commands[self.number + 1 - command.first :]:
             self.number += 1
             if self.apply(one) is not _APPLIED:
-                kept = (n for n in self.refused if n > self.number - REFUSED_KEPT)
+                kept = (n for n in self.refused if n > self.number - REFUSED_WINDOW)
                 self.refused = (*kept, self.number)
         self._named = self.term
         return _APPLIED
@@ -551,9 +551,9 @@ class Application:
             self.keys.append(key)
 
     def _record(self, anchor: bytes, txn: TxnId) -> bytes | None:
-        place = (anchor, txn)
-        if place in self._records:
-            return self._records[place]
+        record_key = (anchor, txn)
+        if record_key in self._records:
+            return self._records[record_key]
         return mvcc.record(self._reader, anchor, txn)
 
     def _put_record(self, anchor: bytes, txn: TxnId, record: Record) -> None:

@@ -375,7 +375,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     """The number of the last applied command of a Run, or of the last absorbed part."""
     refused: tuple[int, ...] = ()
-    """The rejected commands among the last `REFUSED_KEPT` numbers."""
+    """The rejected commands among the last `REFUSED_WINDOW` numbers."""
 
 
 NOTHING_APPLIED: Final = Applied(0, 0)

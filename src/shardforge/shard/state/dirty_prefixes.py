@@ -155,8 +155,8 @@ def _place(number: int) -> bytes:
 
 
 def _generation(reader: Reader, number: int) -> frozenset[bytes]:
-    place = _place(number)
-    return frozenset([key[len(place) :] for key, _ in reader.scan(place, _place(number + 1))])
+    key_prefix = _place(number)
+    return frozenset([key[len(key_prefix) :] for key, _ in reader.scan(key_prefix, _place(number + 1))])
 
 
 def _header(number: int, lengths: bytes, is_wide: bool) -> Write:
@@ -165,8 +165,8 @@ def _header(number: int, lengths: bytes, is_wide: bool) -> Write:
 
 def _stored(number: int, prefixes: Collection[bytes], value: bytes | None) -> list[Write]:
     """Return writes for the prefixes. Each has its own engine key, so that adding one costs only a few bytes."""
-    place = _place(number)
-    return [(place + prefix, value) for prefix in sorted(prefixes)]
+    key_prefix = _place(number)
+    return [(key_prefix + prefix, value) for prefix in sorted(prefixes)]
 
 
 def _cut(prefixes: Iterable[bytes], lengths: bytes) -> frozenset[bytes]:

@@ -23,7 +23,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 
     def incarnation_at(self, node: NodeId) -> int:
         """Return the incarnation of a node's process, or 0 if it has none."""
-        return next((incarnation for incarnation, its in self.members.items() if its == node), 0)
+        return next((incarnation for incarnation, member_node in self.members.items() if member_node == node), 0)
 
 
 class Ledger(msgspec.Struct, frozen=True, array_like=True):

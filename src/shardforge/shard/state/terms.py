@@ -67,7 +67,7 @@ def _put(terms: list[_Term]) -> Write:
     return _KEY, msgspec.msgpack.encode(terms[-TERMS_MAX:])
 
 
-def _begun(terms: list[_Term], shard: int, number: int, first: int, stamp: int) -> Write:
+def _with_new_term(terms: list[_Term], shard: int, number: int, first: int, stamp: int) -> Write:
     inherited = (terms[-1].stamp or terms[-1].inherited) if terms else 0
     return _put([*terms, _Term(shard, number, first, inherited, stamp)])
 
@@ -79,12 +79,12 @@ def note(reader: Reader, shard: int, before: Applied, term: int, stamp: int) -> 
         return [_put([*terms[:-1], terms[-1]._replace(stamp=stamp, last=0)])] if stamp and not terms[-1].stamp else []
     if terms and not terms[-1].first and term < terms[-1].number:
         return []
-    return [_begun(terms, shard, term, before.index + 1, stamp)]
+    return [_with_new_term(terms, shard, term, before.index + 1, stamp)]
 
 
 def inherit(reader: Reader, parent: Applied, shard: int, child: Applied) -> Write:
     """Return the write that makes a split's child inherit its parent's terms."""
-    return _begun(_terms(reader, parent), shard, child.term, child.index, 0)
+    return _with_new_term(_terms(reader, parent), shard, child.term, child.index, 0)
 
 
 def give_up(term: int) -> Write:

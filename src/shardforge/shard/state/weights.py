@@ -38,7 +38,7 @@ COMMAND_BYTES_MAX = limits.declare(__name__, "COMMAND_BYTES_MAX", 1 << 18, small
 This keeps one command from blocking the event loop, and one entry from filling the log.
 """
 _WRITE_OVERHEAD: Final = 64
-_WHOLE_COMMANDS: Final = 4
+_UNSPLIT_FACTOR: Final = 4
 _ORDINARY: Final = frozenset({Commit, CommitEach, Prepare, CommitRecord, Resolve, Forget, Collect, Age})
 
 
@@ -51,13 +51,13 @@ def fits_one_command(writes: Sequence[KeyValue]) -> bool:
     """
     if len(writes) * _WRITE_OVERHEAD > COMMAND_BYTES_MAX:
         return False
-    size, most = size_of(writes), _WHOLE_COMMANDS * COMMAND_BYTES_MAX
-    return size <= most or size - largest_value(writes) <= most
+    size, size_max = size_of(writes), _UNSPLIT_FACTOR * COMMAND_BYTES_MAX
+    return size <= size_max or size - largest_value(writes) <= size_max
 
 
 def are_small(writes: Sequence[KeyValue]) -> bool:
     """Whether the total size of the keys and values is within the limit for one unsplit command."""
-    return size_of(writes) - len(writes) * _WRITE_OVERHEAD <= _WHOLE_COMMANDS * COMMAND_BYTES_MAX
+    return size_of(writes) - len(writes) * _WRITE_OVERHEAD <= _UNSPLIT_FACTOR * COMMAND_BYTES_MAX
 
 
 def size_of(writes: Sequence[KeyValue]) -> int:

@@ -112,9 +112,9 @@ class Timeline:
         uptime = self._uptime(now) - age_us
         if uptime < 0:
             return Timestamp(0)
-        place = bisect_right(self._uptimes, uptime) - 1
-        segment = self._all[place]
-        return min(now, timestamp_in(segment, segment.time_us + uptime - self._uptimes[place]))
+        index = bisect_right(self._uptimes, uptime) - 1
+        segment = self._all[index]
+        return min(now, timestamp_in(segment, segment.time_us + uptime - self._uptimes[index]))
 
     def _uptime(self, timestamp: int) -> int:
         place = self._place(timestamp)

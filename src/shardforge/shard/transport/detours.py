@@ -94,10 +94,10 @@ class Detours:
 
     def call(self, node: NodeId, method: str, body: bytes, seconds: float = CALL_SECONDS) -> asyncio.Future[bytes]:
         """Call a node, and return its handler's answer or a DatabaseError."""
-        way = self.ways.get(node)
-        if way is None:
+        route = self.ways.get(node)
+        if route is None:
             return self._network.call(node, method, body, seconds)
-        return self._pass_on(Relayed(self._node, way, method, body, seconds, self.claim))
+        return self._pass_on(Relayed(self._node, route, method, body, seconds, self.claim))
 
     def on_frame(self, handler: Callable[[NodeId, bytes], None]) -> None:
         """Set the handler for incoming frames, whether direct or relayed."""
@@ -115,8 +115,8 @@ class Detours:
         self._network.serve(method, handler)
 
     def _pass_on(self, relayed: Relayed) -> asyncio.Future[bytes]:
-        rest = pack(msgspec.structs.replace(relayed, way=relayed.way[1:]))
-        return self._network.call(relayed.way[0], RELAY.name, rest, relayed.seconds)
+        body = pack(msgspec.structs.replace(relayed, way=relayed.way[1:]))
+        return self._network.call(relayed.way[0], RELAY.name, body, relayed.seconds)
 
     def _on_relayed(self, _sender: NodeId, body: bytes) -> bytes | Awaitable[bytes]:
         relayed = unpack(body, Relayed)

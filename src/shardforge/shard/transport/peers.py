@@ -25,7 +25,7 @@ from shardforge.shard.transport.wire import WORKING, Addressed, Envelope, Frame,
 WAIT_NS: Final = 1_000_000
 """A frame waits for more content until at most this long after the previous frames were sent."""
 ROOM_BYTES: Final = 256 * 1024
-REMEMBERED_FRAMES: Final = 1024
+DEDUP_FRAMES: Final = 1024
 """A duplicate frame is detected unless more than this many other frames have arrived in between."""
 
 _raw: Final[Callable[[bytes], object]] = msgspec.Raw
@@ -50,7 +50,7 @@ class Peers:
         self.preface: Callable[[int], Message] | None = None
         """Builds the message that precedes all Raft messages to a node, unless the node is in `informed`."""
         self.informed: set[int] = set()
-        self._last_calls: list[Callable[[], None]] = []
+        self._flush_callbacks: list[Callable[[], None]] = []
         self._on_raft = on_raft
         self._network = network
         self._clock = clock
@@ -101,10 +101,10 @@ class Peers:
 
     def before_leaving(self, callback: Callable[[], None]) -> None:
         """Schedule a flush, and call `callback` once just before it. The callback may still add calls to the frames."""
-        self._last_calls.append(callback)
-        self._stir()
+        self._flush_callbacks.append(callback)
+        self._schedule_flush()
 
-    def _stir(self) -> None:
+    def _schedule_flush(self) -> None:
         """Record that there is more to send, and schedule a flush."""
         self._stirred = self._due or self._shared
         self._items += 1
@@ -113,7 +113,7 @@ class Peers:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _unsent_to(self, node: int) -> _Unsent:
-        self._stir()
+        self._schedule_flush()
         unsent = self._unsent.get(node)
         if unsent is None:
             unsent = self._unsent[node] = _Unsent()
@@ -126,8 +126,8 @@ class Peers:
             asyncio.get_running_loop().call_soon(self._flush)
             return
         try:
-            while self._last_calls:
-                self._last_calls.pop(0)()
+            while self._flush_callbacks:
+                self._flush_callbacks.pop(0)()
         finally:
             self._due = False
         frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns
@@ -167,7 +167,7 @@ class Peers:
         """Return False for a frame that the network has duplicated. Only a caller may retry a call (rule R5)."""
         if name in self._seen or name in self._seen_before:
             return False
-        if len(self._seen) >= REMEMBERED_FRAMES:
+        if len(self._seen) >= DEDUP_FRAMES:
             self._seen_before, self._seen = self._seen, set()
         self._seen.add(name)
         return True

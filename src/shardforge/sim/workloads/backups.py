@@ -39,7 +39,7 @@ from shardforge.backup.upkeep import prune, verify
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim import truth
-from shardforge.sim.clients import Client, ends_well, rows_of
+from shardforge.sim.clients import Client, completes, rows_of
 from shardforge.sim.true_time import Step, TrueTime
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
@@ -111,7 +111,7 @@ def asked(client: Client, note: Callable[[str], None] = lambda _method: None) ->
     return cast("Cluster", _Asked(client, note))
 
 
-def _is_excused(error: BaseException) -> bool:
+def _is_expected(error: BaseException) -> bool:
     """Whether an error is expected. EIO is matched by its text, because an incorrect backup has the same SQLSTATE."""
     if FORGOTTEN and "restore is no longer in progress" in str(error):  # it expired during a fault
         return True
@@ -132,12 +132,12 @@ def memory_archive(key: bytes = b"") -> Archive:
     """Return an empty archive. It is encrypted if `key`, a line of a key file, is given."""
     tokens, header, codec = count(), Header(FORMAT, "place"), Codec()
     if key:
-        codec = _steady_codec([Key(ORIGINAL, 1, key)])
+        codec = _deterministic_codec([Key(ORIGINAL, 1, key)])
         header = Header(FORMAT, "place", True, _SALT.hex(), codec.seal(b"shardforge", "place").hex())
     return Archive(MemoryDestination(), header, codec, on_this_thread, lambda: str(next(tokens)), operator())
 
 
-def _steady_codec(keys: Sequence[Key]) -> Codec:
+def _deterministic_codec(keys: Sequence[Key]) -> Codec:
     """Return a codec with all-zero nonces. Random ones would change file sizes and make the run nondeterministic."""
     return Codec(keys, _SALT, nonce=bytes)
 
@@ -146,11 +146,11 @@ def _key_line(number: int) -> bytes:
     return b"%064x\n" % number
 
 
-async def _opened_again(archive: Archive, keys: Sequence[bytes]) -> Archive:
+async def _reopen(archive: Archive, keys: Sequence[bytes]) -> Archive:
     """Reopen the archive as a new command would, with a key file that has these lines."""
     file = KeyFile(b"".join(keys)) if archive.header.encrypted else None
     header, codec = await unlock(archive.place, file, create=False)
-    return Archive(archive.place, header, _steady_codec(codec.keys), archive.run, archive.token, archive.process)
+    return Archive(archive.place, header, _deterministic_codec(codec.keys), archive.run, archive.token, archive.process)
 
 
 class BackedUp:
@@ -208,7 +208,7 @@ class BackedUp:
             task.cancel()
             await asyncio.wait({task})
         error = None if task.cancelled() else task.exception()
-        if error is not None and not _is_excused(error):
+        if error is not None and not _is_expected(error):
             self.wrong.append(f"a backup or restore was told {error!r}")
 
     async def _transfer(self, time: TrueTime, session: Session, source: int, target: int) -> None:
@@ -229,7 +229,7 @@ class BackedUp:
         if client.random.random() < 0.15 and await self._archive.backups():
             await self._archive.place.delete([HEADER])  # as a bucket's expiry rule would
             self._keys.insert(0, _key_line(len(self._keys)))
-            self._archive = await _opened_again(self._archive, self._keys)
+            self._archive = await _reopen(self._archive, self._keys)
         random, archive = client.random, self._archive
         keep = KEEP_SECONDS if random.random() < 0.2 else 0.0
         await create(asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
@@ -246,14 +246,14 @@ class BackedUp:
         if not backups:
             return None
         chosen = client.random.choice(backups)
-        moment = Timestamp(client.random.randint(chosen.since, chosen.until))
+        timestamp = Timestamp(client.random.randint(chosen.since, chosen.until))
         if dumped := [at for at in self._dumps if chosen.has(at)]:
             return dumped[0]
         if client.time.misled:
-            return moment
+            return timestamp
         time_us = client.random.randint(timeline_of(backups).time_of(chosen.since), chosen.time_us)
         self._times[name] = client.time, time_us
-        return (await moment_of(self._archive, as_time(time_us)))[0] or moment
+        return (await moment_of(self._archive, as_time(time_us)))[0] or timestamp
 
     async def _restore(self, client: Client) -> None:
         if self._restoring is None:
@@ -261,32 +261,32 @@ class BackedUp:
             if (chosen := await self._chosen_moment(client, name)) is None:
                 return
             self._restoring = name, chosen
-        name, moment = self._restoring
-        wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
-        await ends_well(restore(asked(client), self._archive, moment, 0, wanted, accept=accept), *FORGOTTEN)
-        self._restored[name] = moment
+        name, timestamp = self._restoring
+        selection, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
+        await completes(restore(asked(client), self._archive, timestamp, 0, selection, accept=accept), *FORGOTTEN)
+        self._restored[name] = timestamp
         self._restoring = None
 
     async def _back_up_a_dump(self, session: Session) -> Timestamp:
         """Take a dump, and backups that cover its timestamp."""
         back_up = partial(create, LocalCluster(session.instance), self._archive, keep_seconds=100 * KEEP_SECONDS)
         await back_up()
-        moment = await self._dump(session)
+        timestamp = await self._dump(session)
         await back_up()
-        return moment
+        return timestamp
 
     async def _restore_last(self, session: Session) -> None:
         """Restore the current state as a new database, and one of its tables alongside the live table."""
-        moment = await self._back_up_a_dump(session)
-        archive = await _opened_again(self._archive, self._keys[:1])
-        if not any(backup.has(moment) for backup in (await archive.survey()).usable):
-            self.wrong.append(f"the moment {moment} cannot be restored with the newest key")
+        timestamp = await self._back_up_a_dump(session)
+        archive = await _reopen(self._archive, self._keys[:1])
+        if not any(backup.has(timestamp) for backup in (await archive.survey()).usable):
+            self.wrong.append(f"the moment {timestamp} cannot be restored with the newest key")
             return
-        bring = partial(restore, LocalCluster(session.instance), archive, moment, 0)
-        name, (table, rows) = f"last{moment}", session.instance.random.choice(list(self._dumps[moment].items()))
-        await bring(Selection("shardforge", "", name))
-        self._restored[name] = moment
-        await bring(Selection("shardforge", table, name))
+        restore_into = partial(restore, LocalCluster(session.instance), archive, timestamp, 0)
+        name, (table, rows) = f"last{timestamp}", session.instance.random.choice(list(self._dumps[timestamp].items()))
+        await restore_into(Selection("shardforge", "", name))
+        self._restored[name] = timestamp
+        await restore_into(Selection("shardforge", table, name))
         self.wrong += await truth.differences({name: rows}, session)
         self._has_last = True
 
@@ -298,21 +298,21 @@ class BackedUp:
         """
         if not self._has_last:
             await self._restore_last(session)
-        wrong = self.wrong + [str(one) for one in await verify(self._archive) if one.problem]
-        [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
+        anomalies = self.wrong + [str(one) for one in await verify(self._archive) if one.problem]
+        [(live_text,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
         length = 0
-        for name, moment in sorted(self._restored.items(), key=lambda item: item[1]):
-            then = Session(session.instance, user="shardforge", database=name)
+        for name, timestamp in sorted(self._restored.items(), key=lambda item: item[1]):
+            restored = Session(session.instance, user="shardforge", database=name)
             try:
-                text, found = await self._state_of(then, name)
-                wrong += found + await truth.differences(self._dumps.get(moment, {}), then)
+                text, found = await self._state_of(restored, name)
+                anomalies += found + await truth.differences(self._dumps.get(timestamp, {}), restored)
             finally:
-                await then.close()
-            wrong += self._wrong_past(name, text, kept)
+                await restored.close()
+            anomalies += self._wrong_past(name, text, live_text)
             if len(text) < length:
-                wrong.append(f"{name}, as of {moment}, has {text!r}, after {length} characters of {kept!r}")
+                anomalies.append(f"{name}, as of {timestamp}, has {text!r}, after {length} characters of {live_text!r}")
             length = len(text)
-        return wrong
+        return anomalies
 
     async def _state_of(self, then: Session, name: str) -> tuple[str, list[str]]:
         """Return a restored database's list of transfers, and any inconsistencies with that list."""
@@ -321,13 +321,13 @@ class BackedUp:
         trail = await rows_of(then, "SELECT n, source FROM trail ORDER BY n")
         found = await rows_of(then, "SELECT n FROM trail WHERE source > 0 ORDER BY source, n")
         expected = list(enumerate([int(source) for source in text.split(",") if source], 1))[-TRAIL:]
-        is_whole = total == ACCOUNTS * OPENING_BALANCE and trail == expected and len(found) == len(expected)
-        return text, [] if is_whole else [f"{name}: {total} in all, trail {trail}, not {expected}; index {found}"]
+        is_consistent = total == ACCOUNTS * OPENING_BALANCE and trail == expected and len(found) == len(expected)
+        return text, [] if is_consistent else [f"{name}: {total} in all, trail {trail}, not {expected}; index {found}"]
 
-    def _wrong_past(self, name: str, text: str, kept: str) -> list[str]:
-        """Check a restored list of transfers against the live list `kept`, and against the requested time."""
-        wrong = [] if kept.startswith(text) else [f"{name} has {text!r}, which does not begin {kept!r}"]
+    def _wrong_past(self, name: str, text: str, live_text: str) -> list[str]:
+        """Check a restored list of transfers against the live list `live_text`, and against the requested time."""
+        anomalies = [] if live_text.startswith(text) else [f"{name} has {text!r}, which does not begin {live_text!r}"]
         if name in self._times:
             time, time_us = self._times[name]
-            wrong += time.wrong_state(self._steps, time_us, text.count(","))
-        return wrong
+            anomalies += time.check_state(self._steps, time_us, text.count(","))
+        return anomalies

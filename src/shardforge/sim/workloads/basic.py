@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Any, Protocol
 
 from shardforge.errors import QueryError
-from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, wrong_lists
+from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.workloads import constraints
 from shardforge.sim.workloads.backups import BackedUp
@@ -94,14 +94,14 @@ class Register:
     async def judge(self, session: Session) -> list[str]:
         """Check each register's history separately, including its final value."""
         final = dict(await rows_of(session, "SELECT k, v FROM register"))
-        wrong = []
+        anomalies = []
         last = max((o.began for o in self.operations), default=0) + len(self.operations)
         for key in range(KEYS):
-            mine = [o for o in self.operations if o.key == key]
-            mine.append(Operation("read", key, final.get(key), last + 1, last + 2, "ok"))
-            if not linearizable(mine):
-                wrong.append(f"register {key} is not linearizable")
-        return wrong
+            history = [o for o in self.operations if o.key == key]
+            history.append(Operation("read", key, final.get(key), last + 1, last + 2, "ok"))
+            if not linearizable(history):
+                anomalies.append(f"register {key} is not linearizable")
+        return anomalies
 
 
 class Append:
@@ -153,7 +153,7 @@ class Append:
     async def judge(self, session: Session) -> list[str]:
         """Check the history, taking the order of the appends from the final lists."""
         final = {k: _numbers(v) for k, v in await rows_of(session, "SELECT k, v FROM lists")}
-        return wrong_lists(self.transactions, final)
+        return list_anomalies(self.transactions, final)
 
 
 def _numbers(text: str) -> list[int]:
@@ -312,13 +312,13 @@ class Counter:
         final = Operation("read", 1, last, after, after, "ok")
         increments = [o for o in self.operations if o.kind == "write"]
         returned = sorted(o.value for o in increments if o.outcome == "ok")
-        wrong = []
+        anomalies = []
         for seen in [final, *(o for o in self.operations if o.outcome == "ok")]:
-            least = sum(o.outcome == "ok" and (o.ended < seen.began or o is seen) for o in increments)
-            most = sum(o.outcome != "refused" and o.began < seen.ended for o in increments)
-            if not least <= seen.value <= most:
-                wrong.append(f"a {seen.kind} saw {seen.value}, which is not from {least} to {most}")
-        return wrong + [f"two increments returned {one}" for one, other in pairwise(returned) if one == other]
+            minimum = sum(o.outcome == "ok" and (o.ended < seen.began or o is seen) for o in increments)
+            maximum = sum(o.outcome != "refused" and o.began < seen.ended for o in increments)
+            if not minimum <= seen.value <= maximum:
+                anomalies.append(f"a {seen.kind} saw {seen.value}, which is not from {minimum} to {maximum}")
+        return anomalies + [f"two increments returned {one}" for one, other in pairwise(returned) if one == other]
 
 
 class Once:
@@ -407,7 +407,7 @@ class DdlBesideDml:
         elif chance < 0.8:
             await client.attempt(lambda s: rows_of(s, "UPDATE items SET n = (n + 1) % 5 WHERE id % 7 = 3"))
         else:
-            found = await client.attempt(self._both_ways)
+            found = await client.attempt(self._compare_index_with_table)
             self.wrong += found.value or []
 
     def _changed(self, sql: str) -> Callable[[Session], Awaitable[object]]:
@@ -415,7 +415,7 @@ class DdlBesideDml:
         text = sql.replace("#", str(self._columns))
         return lambda session: rows_of(session, text)
 
-    async def _both_ways(self, session: Session) -> list[str]:
+    async def _compare_index_with_table(self, session: Session) -> list[str]:
         await session.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         wrong = []
         for n in range(5):
@@ -431,7 +431,7 @@ class DdlBesideDml:
     async def judge(self, session: Session) -> list[str]:
         """Check that acknowledged inserts are present, rejected ones are absent, and indexes agree with the table."""
         there = {i for (i,) in await rows_of(session, "SELECT id FROM items")}
-        wrong = [*self.wrong, *await self._both_ways(session)]
+        wrong = [*self.wrong, *await self._compare_index_with_table(session)]
         for operation in self.inserts:
             if operation.outcome == "ok" and operation.value not in there:
                 wrong.append(f"item {operation.value} was acknowledged and is lost")
@@ -518,7 +518,7 @@ WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | dict.f
 
 COPY needs a connection, and some workloads need direct access to the session.
 """
-_RIVALS = (
+_INCOMPATIBLE = (
     {"bank", "fed-bank"},
     {"ddl", "rewrites", "definitions"},
     {*_BACKUPS, "moments"},
@@ -533,4 +533,4 @@ They share table names, or one retains old row versions that another expects to 
 
 def clash(names: Sequence[str]) -> bool:
     """Whether the list repeats a workload, or has two that cannot run together."""
-    return len(set(names)) < len(names) or any(len(rivals.intersection(names)) > 1 for rivals in _RIVALS)
+    return len(set(names)) < len(names) or any(len(rivals.intersection(names)) > 1 for rivals in _INCOMPATIBLE)

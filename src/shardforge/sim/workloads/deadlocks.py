@@ -28,7 +28,7 @@ class Deadlocks:
     """Checks that every deadlock is resolved, that its victim leaves no changes, and that none is falsely reported."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
         self._added: Counter[tuple[str, int, str]] = Counter()
         """The increments by table, row and outcome."""
 
@@ -56,22 +56,22 @@ class Deadlocks:
                     await asyncio.sleep(random.uniform(0, THINKING_SECONDS))
             except DatabaseError as error:
                 if error.sqlstate == "40P01" and table == "orderly":
-                    self._wrong.append(f"a deadlock was reported where none can be: {statements}")
+                    self._anomalies.append(f"a deadlock was reported where none can be: {statements}")
                 raise
             await session.execute("COMMIT")
 
         began = loop.time()
         answer = await client.attempt(add, seconds=PATIENCE_SECONDS)
         if loop.time() - began >= PATIENCE_SECONDS:
-            self._wrong.append(f"a transaction waited without end: {statements}")
+            self._anomalies.append(f"a transaction waited without end: {statements}")
         self._added.update((table, row, answer.outcome) for row in rows)
 
     async def judge(self, session: Session) -> list[str]:
         """Check that each counter includes all acknowledged increments and no rejected ones."""
-        wrong = list(self._wrong)
+        anomalies = list(self._anomalies)
         for table in ("crossing", "orderly"):
             for row, count in await rows_of(session, f"SELECT id, n FROM {table}"):
-                least = self._added[table, row, "ok"]
-                if not least <= count <= least + self._added[table, row, "unknown"]:
-                    wrong.append(f"row {row} of {table} is {count} after {least} acknowledged increments")
-        return wrong
+                acknowledged = self._added[table, row, "ok"]
+                if not acknowledged <= count <= acknowledged + self._added[table, row, "unknown"]:
+                    anomalies.append(f"row {row} of {table} is {count} after {acknowledged} acknowledged increments")
+        return anomalies

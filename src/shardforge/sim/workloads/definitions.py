@@ -93,7 +93,7 @@ _MOVES: Final = {
     ),
 }
 """Statements that move a table's only row to a new partition or child table."""
-_PARTINGS: Final = {
+_DETACHMENTS: Final = {
     "parts": "ALTER TABLE parts DETACH PARTITION parts_{m}",
     "kin": "ALTER TABLE kin_{m} NO INHERIT kin",
 }
@@ -120,7 +120,7 @@ class Definitions:
         """Create all objects in one transaction, and a second database."""
         if (await rows_of(session, "SELECT to_regclass('versions') IS NULL"))[0][0]:
             await _transaction(_OBJECTS, session)
-        await _renew_database(session)
+        await _recreate_database(session)
 
     async def step(self, client: Client) -> None:
         """Run one change, with concurrent sessions that use the object."""
@@ -129,15 +129,15 @@ class Definitions:
         if chance < 0.2:
             await self._share_snapshot(client)
         elif chance < 0.4:
-            await asyncio.gather(client.attempt(_renew_database), self._log_in(client), self._log_in(client))
+            await asyncio.gather(client.attempt(_recreate_database), self._log_in(client), self._log_in(client))
         else:
             kind, committing = client.random.choice(list(KINDS if chance < 0.75 else _MOVES)), asyncio.Event()
-            users = [asyncio.create_task(self._use_beside(client, kind, committing)) for _ in range(USERS)]
+            users = [asyncio.create_task(self._use_concurrently(client, kind, committing)) for _ in range(USERS)]
             await client.attempt(partial(_change, kind, committing))
             committing.set()
             await asyncio.gather(*users)
 
-    async def _use_beside(self, client: Client, kind: str, committing: asyncio.Event) -> None:
+    async def _use_concurrently(self, client: Client, kind: str, committing: asyncio.Event) -> None:
         """Use an object at about the time that its change commits."""
         random = client.random
         await committing.wait()
@@ -237,9 +237,9 @@ async def _change(kind: str, committing: asyncio.Event, session: Session) -> Non
     committing.set()
     await session.execute("COMMIT")
     if kind in _MOVES:
-        await _transaction([_PARTINGS[kind].format(m=n - 1), f"DROP TABLE {kind}_{n - 1}"], session)
+        await _transaction([_DETACHMENTS[kind].format(m=n - 1), f"DROP TABLE {kind}_{n - 1}"], session)
 
 
-async def _renew_database(session: Session) -> None:
+async def _recreate_database(session: Session) -> None:
     await succeeds(session, "DROP DATABASE IF EXISTS passing", "55006")
     await succeeds(session, "CREATE DATABASE passing", "42P04")

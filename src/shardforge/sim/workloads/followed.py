@@ -13,7 +13,7 @@ from itertools import count
 from shardforge.errors import QueryError
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sim.cluster import DRIFT_MAX, MAX_STALENESS_MS
-from shardforge.sim.pasts import Look, Move, wrong_pasts
+from shardforge.sim.pasts import Look, Move, stale_read_anomalies
 from shardforge.sql.session.session import Session
 
 ACCOUNTS = 6
@@ -25,7 +25,7 @@ LONG_PAUSE_SECONDS = (0.0, 4.0)
 """The pause within a long snapshot read. It can exceed the retention period of old row versions."""
 STALE_SECONDS = MAX_STALENESS_MS / 1000 * (1 + 2 * DRIFT_MAX)
 
-_AGES = {"strong": 0.0, "bounded": STALE_SECONDS, "eventual": None}
+_STALENESS_MAX = {"strong": 0.0, "bounded": STALE_SECONDS, "eventual": None}
 _STATE = (
     "SELECT (SELECT names FROM moves WHERE id = 1), (SELECT sum(balance) FROM followed_accounts),"
     " (SELECT count(*) FROM replaced)"
@@ -38,8 +38,8 @@ class Followed:
     def __init__(self) -> None:
         self.wrong: list[str] = []
         self._acknowledged: list[Move] = []
-        self._looks: list[Look] = []
-        self._given = count(1)
+        self._reads: list[Look] = []
+        self._move_names = count(1)
 
     async def prepare(self, session: Session) -> None:
         """Create the accounts, the list, and the table that is replaced."""
@@ -72,7 +72,7 @@ class Followed:
 
     async def _move(self, client: Client) -> None:
         source, target = client.random.sample(range(1, ACCOUNTS + 1), 2)
-        name = next(self._given)
+        name = next(self._move_names)
         answer = await client.attempt(lambda s: self._transfer(s, source, target, name))
         if answer.value is not None:
             self._acknowledged.append(Move(name, answer.value, _now()))
@@ -91,7 +91,7 @@ class Followed:
         names = _names(text)
         await session.execute("COMMIT")
         # Record the list as a strong read only after COMMIT, because until then it may be from a deposed leader.
-        self._looks.append(Look(names[:-1], began, _AGES["strong"]))
+        self._reads.append(Look(names[:-1], began, _STALENESS_MAX["strong"]))
         return len(names)
 
     async def _replace(self, session: Session) -> None:
@@ -142,14 +142,14 @@ class Followed:
         names = _names(text or "")
         if names and (total, replaced) != (ACCOUNTS * OPENING_BALANCE, REPLACED_ROWS):
             self.wrong.append(f"after {len(names)} moves: {total} in all, and {replaced} rows")
-        self._looks.append(Look(names, began, _AGES[level]))
+        self._reads.append(Look(names, began, _STALENESS_MAX[level]))
         return names
 
     async def judge(self, session: Session) -> list[str]:
         """Return the anomalies that readers saw, and those in the final state."""
-        kept = await self._look(session, "strong")
+        final = await self._look(session, "strong")
         may_lose = session.instance.config.replication.async_replication
-        return self.wrong + wrong_pasts(self._acknowledged, self._looks, kept, may_lose=may_lose)
+        return self.wrong + stale_read_anomalies(self._acknowledged, self._reads, final, may_lose=may_lose)
 
 
 def _names(text: str) -> list[int]:

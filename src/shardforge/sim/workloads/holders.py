@@ -41,7 +41,7 @@ class Holders:
 
     def __init__(self) -> None:
         self._sessions = 0
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Create a row for each lock, and a table that the temporary tables shadow."""
@@ -62,22 +62,22 @@ class Holders:
             return
         await session.execute("UPDATE guarded SET holder = $1 WHERE id = $2", (number, lock))
         await session.execute(f"PREPARE look AS SELECT holder FROM guarded WHERE id = {lock}")
-        looks = ["EXECUTE look"]
+        queries = ["EXECUTE look"]
         if client.random.random() < 0.5:
             await session.execute(f"CREATE TEMP TABLE own AS SELECT 1 AS id, {number} AS holder")
-            looks.append("SELECT holder FROM own WHERE id = 1")
+            queries.append("SELECT holder FROM own WHERE id = 1")
         for _ in range(holder.looks):
             await asyncio.sleep(client.random.uniform(0, PAUSE_SECONDS_MAX))
-            look = client.random.choice(looks)
-            found = await _seen(session, look)
+            query = client.random.choice(queries)
+            found = await _seen(session, query)
             if found not in (None, [(number,)]):
-                self._wrong.append(f"session {number} has lock {lock}, and {look} gives {found}")
+                self._anomalies.append(f"session {number} has lock {lock}, and {query} gives {found}")
         if client.random.random() < 0.5 and await rows_of(session, f"SELECT pg_advisory_unlock({lock})") != [(True,)]:
-            self._wrong.append(f"session {number} has lost lock {lock}, and was not told")
+            self._anomalies.append(f"session {number} has lost lock {lock}, and was not told")
 
     async def judge(self, session: Session) -> list[str]:
         """Check that no two sessions held a lock at once, and that none continued after losing its state."""
-        return self._wrong
+        return self._anomalies
 
 
 async def _seen(session: Session, sql: str) -> list[tuple[Any, ...]] | None:

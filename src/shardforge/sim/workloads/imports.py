@@ -128,10 +128,10 @@ class Imports:
     """Each import uses its own table, which is kept for a while so that backups and checks include it."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
         self._numbers = count()
         self._tables: list[str] = []
-        self._is_proven = False
+        self._has_finished_import = False
         self._is_working = False
         self._work_begins = Signal()
 
@@ -161,10 +161,10 @@ class Imports:
             if not self._is_working:
                 return
             if (found := await rows_of(session, "SELECT sum(id) FROM shelf")) != [(6,)]:
-                self._wrong.append(f"a reader beside a load has found {found}")
+                self._anomalies.append(f"a reader beside a load has found {found}")
             await asyncio.sleep(random.uniform(0, READ_PAUSE_SECONDS_MAX))
 
-    async def _beside_readers(self, statement: Awaitable[bool]) -> bool:
+    async def _with_readers(self, statement: Awaitable[bool]) -> bool:
         self._is_working = True
         self._work_begins.send()
         try:
@@ -184,9 +184,9 @@ class Imports:
             found = await rows_of(session, f"{query} WHERE id > 0 ORDER BY t.id")
             if [row[1:] for row in found] != rows:
                 odd = [row for row in found if row[1:] not in rows]
-                self._wrong.append(f"after {after}, {len(found)} of {len(rows)} rows are seen; not sent: {odd[:1]}")
+                self._anomalies.append(f"after {after}, {len(found)} of {len(rows)} rows are seen; not sent: {odd[:1]}")
             if any(later % 1 or later <= earlier for earlier, later in pairwise([0, *(row[0] for row in found)])):
-                self._wrong.append(f"after {after}, a column {default} has wrong values")
+                self._anomalies.append(f"after {after}, a column {default} has wrong values")
 
         if in_block := random.random() < 0.6:
             await session.execute("BEGIN")
@@ -201,8 +201,8 @@ class Imports:
                 ids.append(random.randint(1, ids[-1]))
             sent = [(str(one), *(random.choice([*kind.values, None]) for kind in kinds)) for one in ids]
             data = b"names\n" * header + _encoded(form, (INTEGER, *kinds), sent)
-            if await self._beside_readers(copy_in(session, command, data, random)) == has_duplicate:
-                self._wrong.append(f"{command} has {'missed' if has_duplicate else 'invented'} a duplicate key")
+            if await self._with_readers(copy_in(session, command, data, random)) == has_duplicate:
+                self._anomalies.append(f"{command} has {'missed' if has_duplicate else 'invented'} a duplicate key")
             if has_duplicate:
                 if not in_block:
                     await check("a COPY that has failed")
@@ -211,22 +211,22 @@ class Imports:
             await check(command)
         for migration, sqlstate in random.sample(list(MIGRATIONS.items()), random.randint(0, 4)):
             for statement in migration.format(t=table, index=a.method).split("; "):
-                if await self._beside_readers(succeeds(session, statement, sqlstate)) and sqlstate:
-                    self._wrong.append(f"{statement} has not failed")
+                if await self._with_readers(succeeds(session, statement, sqlstate)) and sqlstate:
+                    self._anomalies.append(f"{statement} has not failed")
             if sqlstate and in_block:
                 return
             await check(migration)
         if in_block:
             await session.execute("COMMIT")
             await check("COMMIT")
-        self._is_proven = True
+        self._has_finished_import = True
 
     async def judge(self, session: Session) -> list[str]:
         """Return the anomalies so far. If faults prevented every import from finishing, run one now."""
-        while not self._is_proven:
+        while not self._has_finished_import:
             await self._import(f"import_{(number := next(self._numbers))}", Random(number), session)
             await session.execute("ROLLBACK")
-        return self._wrong
+        return self._anomalies
 
 
 def _encoded(form: str, kinds: Sequence[Kind], rows: Sequence[Row]) -> bytes:

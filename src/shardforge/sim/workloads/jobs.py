@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sql.session.session import Session
 
-JOBS_AT_ONCE = 3
+JOB_BATCH = 3
 WORKING_SECONDS = 0.08
 _NEXT = "SELECT id FROM jobs WHERE claims = 0 ORDER BY id LIMIT $1::int FOR UPDATE SKIP LOCKED"
 _CLAIM = "UPDATE jobs SET claims = claims + 1, claim = $2::int WHERE id"
@@ -44,34 +44,34 @@ class Jobs:
         """Add some jobs, or claim some in a transaction block or in a single statement."""
         chance = client.random.random()
         if chance < 0.4:
-            self._jobs += JOBS_AT_ONCE
-            sql = f"INSERT INTO jobs (id) SELECT {self._jobs} - n FROM generate_series(1, {JOBS_AT_ONCE}) n"
+            self._jobs += JOB_BATCH
+            sql = f"INSERT INTO jobs (id) SELECT {self._jobs} - n FROM generate_series(1, {JOB_BATCH}) n"
             await client.attempt(lambda session: rows_of(session, sql))
             return
         number, count, claim = len(self.claims), client.random.randint(1, 2), Claim()
         self.claims.append(claim)
         if chance < 0.7:
             pause = client.random.uniform(0, WORKING_SECONDS)
-            answer = await client.attempt(lambda session: _in_a_block(session, number, count, pause))
+            answer = await client.attempt(lambda session: _claim_in_block(session, number, count, pause))
         else:
-            answer = await client.attempt(lambda session: _at_once(session, number, count))
+            answer = await client.attempt(lambda session: _claim_in_one_statement(session, number, count))
         claim.jobs, claim.outcome = answer.value or [], answer.outcome
 
     async def judge(self, session: Session) -> list[str]:
         """Compare the jobs with the workers' results, and check that a single worker gets the remaining jobs."""
         jobs = await rows_of(session, "SELECT id, claims, claim FROM jobs ORDER BY id")
-        wrong = [f"job {job} was claimed {claims} times" for job, claims, _ in jobs if claims > 1]
+        anomalies = [f"job {job} was claimed {claims} times" for job, claims, _ in jobs if claims > 1]
         for number, claim in enumerate(self.claims):
-            ids = [job for job, _, its in jobs if its == number]
+            ids = [job for job, _, job_claim in jobs if job_claim == number]
             if ids != {"ok": claim.jobs, "refused": []}.get(claim.outcome, ids):
-                wrong.append(f"claim {number} has the jobs {ids}, and its worker knows {claim}")
-        left = [job for job, claims, _ in jobs if not claims][:JOBS_AT_ONCE]
-        if (taken := [job for (job,) in await rows_of(session, _NEXT, JOBS_AT_ONCE)]) != left:
-            wrong.append(f"a lone worker got the jobs {taken} instead of {left}")
-        return wrong
+                anomalies.append(f"claim {number} has the jobs {ids}, and its worker knows {claim}")
+        unclaimed = [job for job, claims, _ in jobs if not claims][:JOB_BATCH]
+        if (taken := [job for (job,) in await rows_of(session, _NEXT, JOB_BATCH)]) != unclaimed:
+            anomalies.append(f"a lone worker got the jobs {taken} instead of {unclaimed}")
+        return anomalies
 
 
-async def _in_a_block(session: Session, number: int, count: int, pause: float) -> list[int]:
+async def _claim_in_block(session: Session, number: int, count: int, pause: float) -> list[int]:
     await session.execute("BEGIN")
     jobs = [job for (job,) in await rows_of(session, _NEXT, count)]
     await asyncio.sleep(pause)
@@ -81,6 +81,6 @@ async def _in_a_block(session: Session, number: int, count: int, pause: float) -
     return jobs
 
 
-async def _at_once(session: Session, number: int, count: int) -> list[int]:
+async def _claim_in_one_statement(session: Session, number: int, count: int) -> list[int]:
     sql = f"WITH next AS MATERIALIZED ({_NEXT}) {_CLAIM} IN (SELECT id FROM next) RETURNING id"
     return sorted(job for (job,) in await rows_of(session, sql, count, number))

@@ -59,7 +59,7 @@ class Ledger:
         booking.outcome = (await client.attempt(book)).outcome
 
     async def _audit(self, session: Session, client: Client, thinking: float) -> tuple[int, set[int]]:
-        asked = client.rank()
+        requested_at = client.rank()
         await session.execute("BEGIN")
         await session.execute("LOCK TABLE ledger IN SHARE MODE")
         first = await self._booked(session)
@@ -68,7 +68,7 @@ class Ledger:
         await session.execute("COMMIT")
         if first != second:
             self.wrong.append(f"bookings {sorted(first ^ second)} were committed while the table was locked")
-        return asked, first
+        return requested_at, first
 
     async def _booked(self, session: Session) -> set[int]:
         found = await rows_of(session, "SELECT booking, count(*), sum(amount) FROM ledger GROUP BY booking")
@@ -77,9 +77,9 @@ class Ledger:
 
     async def judge(self, session: Session) -> list[str]:
         """Check that each acknowledged booking exists, and was seen by every audit that started after its first row."""
-        there = await self._booked(session)
+        present = await self._booked(session)
         for number, booking in enumerate(self._bookings):
-            if booking.outcome != "unknown" and (number in there) != (booking.outcome == "ok"):
+            if booking.outcome != "unknown" and (number in present) != (booking.outcome == "ok"):
                 self.wrong.append(f"booking {number} was {booking.outcome}, which the table does not agree with")
             overtaken = any(asked > booking.written and number not in seen for asked, seen in self._audits)
             if overtaken and booking.outcome == "ok":

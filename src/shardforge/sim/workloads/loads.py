@@ -13,12 +13,13 @@ COMMAND: Final = "COPY loads (batch, place, n) FROM STDIN"
 LOOK: Final = "SELECT batch, count(*), min(changes), max(changes) FROM loads GROUP BY batch"
 
 
-def _lines(batch: int, again: int) -> bytes:
+def _lines(batch: int, key_batch: int) -> bytes:
     """Return a batch's COPY data.
 
-    The last row takes its unique key from the batch `again`. If that is another batch that exists, the COPY must fail.
+    The last row takes its unique key from the batch `key_batch`. If that is another batch that exists, the COPY must
+    fail.
     """
-    keys = [(batch if place < ROWS - 1 else again) * ROWS + place for place in range(ROWS)]
+    keys = [(batch if place < ROWS - 1 else key_batch) * ROWS + place for place in range(ROWS)]
     return "".join(f"{batch}\t{place}\t{n}\n" for place, n in enumerate(keys)).encode()
 
 
@@ -44,8 +45,8 @@ class Loads:
         if chance < 0.4:
             operation = Operation("write", 0, len(self.copies), client.rank())
             self.copies.append(operation)
-            again = client.random.randrange(len(self.copies)) if client.random.random() < 0.2 else operation.value
-            data = _lines(operation.value, again)
+            key_batch = client.random.randrange(len(self.copies)) if client.random.random() < 0.2 else operation.value
+            data = _lines(operation.value, key_batch)
             answer = await client.attempt(lambda session: copy_in(session, COMMAND, data, client.random))
             operation.ended, operation.outcome = client.rank(), "refused" if answer.value is False else answer.outcome
         elif chance < 0.6 and self.copies:
@@ -58,14 +59,14 @@ class Loads:
 
     def _check(self, found: list[tuple[int, int, int, int]], began: float) -> None:
         """Check the rows of a read that started at event position `began`. It is 0 if the read returned no result."""
-        there = {batch for batch, *_ in found}
-        for batch, count, least, most in found:
-            if batch >= 0 and (count, least) != (ROWS, most):
-                self.wrong.append(f"of batch {batch} {count} rows were there, changed {least} to {most} times")
+        present = {batch for batch, *_ in found}
+        for batch, count, changes_min, most in found:
+            if batch >= 0 and (count, changes_min) != (ROWS, most):
+                self.wrong.append(f"of batch {batch} {count} rows were there, changed {changes_min} to {most} times")
         for copy in self.copies:
-            if copy.outcome == "ok" and copy.ended < began and copy.value not in there:
+            if copy.outcome == "ok" and copy.ended < began and copy.value not in present:
                 self.wrong.append(f"batch {copy.value} was acknowledged and not seen")
-            if copy.outcome == "refused" and copy.value in there:
+            if copy.outcome == "refused" and copy.value in present:
                 self.wrong.append(f"batch {copy.value} was refused and seen")
 
     async def judge(self, session: Session) -> list[str]:

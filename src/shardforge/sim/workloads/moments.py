@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 
 from shardforge.errors import DatabaseError
-from shardforge.sim.clients import Client, ends_well, rows_of
+from shardforge.sim.clients import Client, completes, rows_of
 from shardforge.sim.cluster import GC_RETENTION_SECONDS
 from shardforge.sim.true_time import MARGIN_US, Step
 from shardforge.sql.catalog.replication.slots import all_slots
@@ -36,10 +36,10 @@ class Moments:
     """Runs commits, and reads as of times within the last few seconds."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
         self._steps: list[Step] = []
         self._keys = count()
-        self._judged_at: float | None = None
+        self._check_started_at: float | None = None
 
     async def prepare(self, session: Session) -> None:
         """Create the counter and the slot."""
@@ -54,18 +54,18 @@ class Moments:
         began_us = time.now_us()
         first_us = max(self._steps[0].answered_us + MARGIN_US, began_us - BACK_US_MAX) if self._steps else began_us
         if first_us < began_us - MARGIN_US and client.random.random() < READS:
-            moment_us = client.random.randint(first_us, began_us - MARGIN_US)
-            await client.attempt(lambda session: self._look(client, session, moment_us))
+            as_of_us = client.random.randint(first_us, began_us - MARGIN_US)
+            await client.attempt(lambda session: self._look(client, session, as_of_us))
         else:
             await client.attempt(lambda session: self._tick(client, session, began_us))
 
     async def _tick(self, client: Client, session: Session, began_us: int) -> None:
-        number = await self._raise_counter(session)
+        number = await self._increment(session)
         self._steps.append(Step(number, began_us, client.time.now_us()))
         [(shown_us,)] = await rows_of(session, "SELECT (extract(epoch FROM now()) * 1e6)::bigint")
-        self._wrong += client.time.wrong_time(began_us, shown_us)
+        self._anomalies += client.time.check_time(began_us, shown_us)
 
-    async def _raise_counter(self, session: Session) -> int:
+    async def _increment(self, session: Session) -> int:
         await session.execute("BEGIN")
         await session.execute(f"SET LOCAL shardforge.commit_key = 'tick {next(self._keys)}'")
         [(number,)] = await rows_of(session, "UPDATE ticks SET n = n + 1 WHERE id = 1 RETURNING n")
@@ -81,26 +81,26 @@ class Moments:
             if error.sqlstate not in ("22023", "0A000") or not client.time.misled:
                 raise
         else:
-            self._wrong += client.time.wrong_state(self._steps, moment_us, number)
+            self._anomalies += client.time.check_state(self._steps, moment_us, number)
 
     async def judge(self, session: Session) -> list[str]:
         """Check that nothing expired early, and that expired data is collected soon."""
         coordinator, loop = session.coordinator, asyncio.get_running_loop()
         keys = CommitKeyCollector(coordinator)
         if removed := await keys.collect(RETENTION_US):
-            self._wrong.append(f"{removed} commit keys have expired early")
+            self._anomalies.append(f"{removed} commit keys have expired early")
         for slot in await all_slots(coordinator):
             if slot.lost and "disk" not in slot.lost:
-                self._wrong.append(f"the slot has expired early: {slot.lost}")
+                self._anomalies.append(f"the slot has expired early: {slot.lost}")
             await session.execute(f"SELECT pg_drop_replication_slot('{slot.name}')")
-        self._judged_at = self._judged_at or loop.time()
-        await self._raise_counter(session)
+        self._check_started_at = self._check_started_at or loop.time()
+        await self._increment(session)
         timestamp = await coordinator.oracle.next()
-        while await ends_well(coordinator.past(timestamp, await coordinator.oracle.next()), "72000"):
-            if loop.time() > self._judged_at + COLLECTED_SECONDS:
-                return [*self._wrong, "garbage is not collected"]
-            await self._raise_counter(session)
+        while await completes(coordinator.past(timestamp, await coordinator.oracle.next()), "72000"):
+            if loop.time() > self._check_started_at + COLLECTED_SECONDS:
+                return [*self._anomalies, "garbage is not collected"]
+            await self._increment(session)
             await asyncio.sleep(TICK_SECONDS)
         if not await keys.collect(GC_RETENTION_SECONDS * 1_000_000 // 2):
-            self._wrong.append("old commit keys are not collected")
-        return self._wrong
+            self._anomalies.append("old commit keys are not collected")
+        return self._anomalies

@@ -17,7 +17,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.session.shared.commit_order import HOLD_SECONDS
 
 COUNTERS = 2
-LISTENS = 0.2
+LISTEN_PROBABILITY = 0.2
 """The fraction of steps that listen."""
 LISTEN_SECONDS_MAX = 0.4
 POLL_SECONDS = 0.02
@@ -54,7 +54,7 @@ class Notifications:
     """Each counter has its own channel, and a row lock orders its commits."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
         self._listeners: list[_Listener] = []
         self._echoes = count(1)
 
@@ -67,7 +67,7 @@ class Notifications:
 
     async def step(self, client: Client) -> None:
         """Listen for a while, or send a notification, with or without a write and over either kind of session."""
-        if client.random.random() < LISTENS:
+        if client.random.random() < LISTEN_PROBABILITY:
             await client.attempt(partial(self._listen, client.random.uniform(0, LISTEN_SECONDS_MAX)))
             return
         counter, echo = client.random.randint(1, COUNTERS), client.random.choice((0, 0, next(self._echoes)))
@@ -92,27 +92,27 @@ class Notifications:
             for event in events:
                 # A gap is allowed after HOLD_SECONDS, when notifications stop waiting for an earlier undecided commit.
                 if event.value > known[event.counter] + (not event.echo) and now() < began + HOLD_SECONDS:
-                    self._wrong.append(f"a listener that knew {known} has missed what came before {event}")
+                    self._anomalies.append(f"a listener that knew {known} has missed what came before {event}")
                 known[event.counter] = max(known[event.counter], event.value)
             if events:
                 seen = await _values(session)
-                self._wrong += [f"{one} is heard, and not seen" for one in events if seen[one.counter] < one.value]
+                self._anomalies += [f"{one} is heard, and not seen" for one in events if seen[one.counter] < one.value]
 
     async def judge(self, session: Session) -> list[str]:
         """Check that each listener received each counter in order, and that all listeners agree on the
         overall order.
         """
-        wrong, histories = list(self._wrong), [one.heard for one in self._listeners if one.heard]
-        for heard in histories:
+        anomalies, histories = list(self._anomalies), [one.heard for one in self._listeners if one.heard]
+        for received in histories:
             for counter in range(1, COUNTERS + 1):
-                events = [one for one in heard if one.counter == counter]
+                events = [one for one in received if one.counter == counter]
                 if events != sorted(dict.fromkeys(events), key=lambda one: (one.value, one.echo > 0)):
-                    wrong.append(f"notifications are out of order: {events}")
+                    anomalies.append(f"notifications are out of order: {events}")
         for first, second in combinations(histories, 2):
             both = set(first).intersection(second)
             if [one for one in first if one in both] != [one for one in second if one in both]:
-                wrong.append(f"two listeners disagree on the order: {first} and {second}")
-        return wrong
+                anomalies.append(f"two listeners disagree on the order: {first} and {second}")
+        return anomalies
 
 
 async def _values(session: Session) -> dict[int, int]:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from shardforge.sim.clients import LEVELS, Client, ends_well, execute_all, rows_of
+from shardforge.sim.clients import LEVELS, Client, completes, execute_all, rows_of
 from shardforge.sql.session.session import Session
 
 THINKING_SECONDS: Final = 0.15
@@ -25,9 +25,9 @@ CHANGED: Final = "SELECT id, n, xmin::text::bigint >= $1::bigint AND age(xmin) <
 async def _read_anywhere(client: Client, read: Callable[[Session], Awaitable[None]]) -> None:
     """Read on any node or on a follower. The snapshot functions are rejected until an upgrade is complete."""
     if client.random.random() < 0.25:  # a follower may not have the table yet
-        await client.read_at_follower(lambda session: ends_well(read(session), "55000", "42P01"), "eventual")
+        await client.read_at_follower(lambda session: completes(read(session), "55000", "42P01"), "eventual")
     else:
-        await client.attempt(lambda session: ends_well(read(session), "55000"))
+        await client.attempt(lambda session: completes(read(session), "55000"))
 
 
 class Outbox:
@@ -76,24 +76,24 @@ class Outbox:
 
     async def judge(self, session: Session) -> list[str]:
         """Check that each poll saw all messages in its range, each status was correct, and the relay catches up."""
-        wrong = []
+        anomalies = []
         for _ in range(PROGRESS_SECONDS):
-            await ends_well(self._poll(session), "55000")
+            await completes(self._poll(session), "55000")
             if self._position > max(self._numbers.values(), default=0):
                 break
             await asyncio.sleep(1)
         else:
-            wrong.append(f"the relay is stuck at {self._position}")
+            anomalies.append(f"the relay is stuck at {self._position}")
         stored = dict(await rows_of(session, "SELECT id, tx FROM outbox"))
         for first, end, relayed in self._polls:
             if missed := {message for message, number in stored.items() if first <= number < end} - relayed:
-                wrong.append(f"the relay has missed the messages {sorted(missed)}")
+                anomalies.append(f"the relay has missed the messages {sorted(missed)}")
         for message, status in self._statuses:
             if status == ("aborted" if message in stored else "committed"):
-                wrong.append(f"message {message} was wrongly called {status}")
+                anomalies.append(f"message {message} was wrongly called {status}")
         if len(set(self._numbers.values())) < len(self._numbers):
-            wrong.append("two transactions had the same number")
-        return wrong
+            anomalies.append("two transactions had the same number")
+        return anomalies
 
 
 class Warehouse:
@@ -105,7 +105,7 @@ class Warehouse:
     def __init__(self) -> None:
         self._mark = 0
         self._copy: dict[int, int] = {}
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Create the rows, with their counts at zero."""
@@ -129,7 +129,7 @@ class Warehouse:
         [(mark,)] = await rows_of(session, MARK)
         rows = await rows_of(session, CHANGED, since % 2**32)
         if since and (missed := [row for row, n, is_taken in rows if n > copy.get(row, -1) and not is_taken]):
-            self._wrong.append(f"the copy from {since} on has missed the rows {missed}")
+            self._anomalies.append(f"the copy from {since} on has missed the rows {missed}")
         self._mark, self._copy = mark, {row: n for row, n, _ in rows}
 
     async def _edit(self, client: Client, row: int, session: Session) -> None:
@@ -148,10 +148,10 @@ class Warehouse:
             if not changed:
                 return
             if changed[0][0] != n + 1:
-                self._wrong.append(f"row {row} was changed, and still had the xmin {xmin}")
+                self._anomalies.append(f"row {row} was changed, and still had the xmin {xmin}")
             [(n, xmin)] = changed
 
     async def judge(self, session: Session) -> list[str]:
         """Run one last copy, and return the anomalies."""
-        await ends_well(self._synchronize(session), "55000")
-        return self._wrong
+        await completes(self._synchronize(session), "55000")
+        return self._anomalies

@@ -23,7 +23,7 @@ class Operator:
     """Runs the commands that do not stop a node. Restarts, replacements, splits and merges are injected as faults."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Do nothing. This workload uses the tables of the others."""
@@ -37,21 +37,21 @@ class Operator:
             await self._command(client, json.loads(status))
         except DatabaseError as error:
             if error.sqlstate == "XX000":
-                self._wrong.append(f"an operator was told {error!r}")
+                self._anomalies.append(f"an operator was told {error!r}")
 
     async def _command(self, client: Client, status: dict[str, Any]) -> None:
         chance, choice = client.random.random(), client.random.choice
         shards, nodes = ([one["id"] for one in status[key]] or [1] for key in ("shards", "nodes"))
         if chance < 0.3:
             if not (compared := await client.command(VERIFY, choice(shards)))["equal"]:
-                self._wrong.append(f"replicas differ: {compared}")
+                self._anomalies.append(f"replicas differ: {compared}")
         elif chance < 0.4:
             check = await client.command(BEGIN_CHECK, None)
             while not (progress := await client.command(POLL_CHECK, (*check, 0))).done:
                 continue
-            self._wrong += truth.broken(progress.findings)
+            self._anomalies += truth.broken(progress.findings)
         elif chance < 0.5:
-            self._wrong += (await client.attempt(truth.unreserved_numbers)).value or []
+            self._anomalies += (await client.attempt(truth.unreserved_numbers)).value or []
         elif chance < 0.7:
             await client.command(MOVE, (choice(shards), choice(nodes), choice(nodes)))
         elif chance < 0.8:
@@ -62,4 +62,4 @@ class Operator:
 
     async def judge(self, session: Session) -> list[str]:
         """Check every constraint and index, including those in restored tables."""
-        return self._wrong + await truth.broken_constraints(session)
+        return self._anomalies + await truth.broken_constraints(session)

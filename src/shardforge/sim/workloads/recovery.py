@@ -24,7 +24,7 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sim import truth
-from shardforge.sim.clients import Client, ends_well, execute_all, rows_of, succeeds
+from shardforge.sim.clients import Client, completes, execute_all, rows_of, succeeds
 from shardforge.sim.workloads.backups import ACCOUNTS, FORGOTTEN, BackedUp, MemoryDestination, asked
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.session import Session
@@ -70,8 +70,8 @@ class Recovery(BackedUp):
         super().__init__()
         self._remote: Client | None = None
         self._recovered: Timestamp | None = None
-        self._may_be_given_up = True
-        self._was_given_up = False
+        self._may_abandon = True
+        self._was_abandoned = False
         self._has_last = True  # skip the base class's final restore, since `judge` does its own
 
     async def prepare(self, session: Session) -> None:
@@ -94,18 +94,18 @@ class Recovery(BackedUp):
             await super().step(client)
 
     async def _recover(self, client: Client) -> None:
-        if self._restoring is not None and self._may_be_given_up and client.random.random() < 0.2:
-            self._restoring, self._was_given_up = None, True
-        if self._restoring is None and (moment := await self._chosen_moment(client, _NAME)) is not None:
-            self._restoring = _NAME, moment
+        if self._restoring is not None and self._may_abandon and client.random.random() < 0.2:
+            self._restoring, self._was_abandoned = None, True
+        if self._restoring is None and (timestamp := await self._chosen_moment(client, _NAME)) is not None:
+            self._restoring = _NAME, timestamp
         if self._restoring is not None:
-            await self._bring(client.remote, self._restoring[1])
+            await self._restore_to_remote(client.remote, self._restoring[1])
 
-    async def _bring(self, remote: Client, moment: Timestamp) -> None:
+    async def _restore_to_remote(self, remote: Client, moment: Timestamp) -> None:
         def note(method: str) -> None:
-            self._may_be_given_up &= method != "finish_restore"  # it may succeed even if its response is lost
+            self._may_abandon &= method != "finish_restore"  # it may succeed even if its response is lost
 
-        await ends_well(restore(asked(remote, note), self._archive, moment, accept=tuple(Omitted)), *FORGOTTEN)
+        await completes(restore(asked(remote, note), self._archive, moment, accept=tuple(Omitted)), *FORGOTTEN)
         self._restoring, self._recovered = None, moment
 
     async def _look(self, session: Session) -> None:
@@ -118,21 +118,21 @@ class Recovery(BackedUp):
         assert self._remote is not None, "the clients have worked"
         if self._recovered is None:
             self._restoring = self._restoring or (_NAME, await self._back_up_a_dump(session))
-            await self._bring(self._remote, self._restoring[1])
+            await self._restore_to_remote(self._remote, self._restoring[1])
         assert self._recovered is not None, "it is restored"
-        [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
-        await self._remote.insist(partial(self._check_recovered, self._recovered, kept))
+        [(live_text,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
+        await self._remote.insist(partial(self._check_recovered, self._recovered, live_text))
         if any(backup.has(self._recovered) for backup in await self._archive.backups()):  # unless it was pruned
             self.wrong += await _unnoticed_damage(self._archive, self._recovered, self._remote.random)
             await self._remote.insist(partial(self._restore_audit, self._recovered))
         return await super().judge(session)
 
-    async def _check_recovered(self, moment: Timestamp, kept: str, session: Session) -> None:
-        dump = self._dumps.get(moment, {})
+    async def _check_recovered(self, timestamp: Timestamp, live_text: str, session: Session) -> None:
+        dump = self._dumps.get(timestamp, {})
         await session.execute("CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a")
         self.wrong += await truth.differences(dump | {"later": ["(1)"]}, session)
-        text, wrong = await self._state_of(session, _NAME)
-        self.wrong += wrong + self._wrong_past(_NAME, text, kept)
+        text, anomalies = await self._state_of(session, _NAME)
+        self.wrong += anomalies + self._wrong_past(_NAME, text, live_text)
         rights = "SELECT has_table_privilege('auditor', 'moved', 'SELECT')"
         if await rows_of(session, rights) != [(True,)]:
             self.wrong.append("the restored role has lost its privilege")
@@ -141,7 +141,7 @@ class Recovery(BackedUp):
         if "backup.keep" in session.instance.live.altered:
             self.wrong.append("the second cluster has taken over the schedule of backups")
         self.wrong += await truth.broken_constraints(session) + await truth.unreserved_numbers(session)
-        if not self._was_given_up or RESTORE_SECONDS < PATIENCE_SECONDS:
+        if not self._was_abandoned or RESTORE_SECONDS < PATIENCE_SECONDS:
             while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - there is no notification
                 await asyncio.sleep(truth.POLL_SECONDS)
             self.wrong += await truth.leftovers(session.instance)
@@ -158,35 +158,35 @@ class Recovery(BackedUp):
             self.wrong.append("the restored audit has other rows")
 
 
-async def _pairs_at(archive: Archive, moment: Timestamp) -> list[tuple[bytes, bytes]]:
-    state = await State.find(archive, moment, 0)
+async def _pairs_at(archive: Archive, timestamp: Timestamp) -> list[tuple[bytes, bytes]]:
+    state = await State.find(archive, timestamp, 0)
     return [pair async for rows in state.rows([(KEY_SPACE_START, META_START), *CATALOG_SPANS]) for pair in rows]
 
 
-async def _with_damage(whole: Archive, random: Random) -> tuple[Archive, str]:
+async def _with_damage(intact: Archive, random: Random) -> tuple[Archive, str]:
     """Return a copy of the archive with one object missing or with a flipped bit, and that object's name."""
-    place, names = MemoryDestination(), sorted(await whole.place.names())
+    destination, names = MemoryDestination(), sorted(await intact.place.names())
     victim = random.choice([name for name in names if name.endswith((".sfb", "/manifest"))])
     for name in names:
-        data = bytearray(await whole.place.get(name) or b"")
+        data = bytearray(await intact.place.get(name) or b"")
         if name == victim:
             data[random.randrange(len(data))] ^= 1 << random.randrange(8)
         if name != victim or random.random() < 0.7:
-            await place.put(name, bytes(data))
-    return Archive(place, whole.header, whole.codec, whole.run, whole.token, whole.process), victim
+            await destination.put(name, bytes(data))
+    return Archive(destination, intact.header, intact.codec, intact.run, intact.token, intact.process), victim
 
 
-async def _unnoticed_damage(whole: Archive, moment: Timestamp, random: Random) -> list[str]:
-    wrong, pairs = [], await _pairs_at(whole, moment)
+async def _unnoticed_damage(intact: Archive, timestamp: Timestamp, random: Random) -> list[str]:
+    anomalies, pairs = [], await _pairs_at(intact, timestamp)
     for _ in range(DAMAGED_COPIES):
-        archive, victim = await _with_damage(whole, random)
+        archive, victim = await _with_damage(intact, random)
         try:
-            if await _pairs_at(archive, moment) != pairs:
-                wrong.append(f"with a damaged {victim}, a restore gets other rows")
+            if await _pairs_at(archive, timestamp) != pairs:
+                anomalies.append(f"with a damaged {victim}, a restore gets other rows")
         except DatabaseError as error:
             if error.sqlstate not in _DAMAGE:
                 raise
             # A backup without a manifest is indistinguishable from one that is in progress.
             if victim.endswith(".sfb") and not any(one.problem for one in await verify(archive)):
-                wrong.append(f"verify has missed the damage of {victim}, but a restore was told {error!r}")
-    return wrong
+                anomalies.append(f"verify has missed the damage of {victim}, but a restore was told {error!r}")
+    return anomalies

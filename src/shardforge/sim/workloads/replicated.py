@@ -34,7 +34,7 @@ _TABLES = {
     "sent_moves": "(name int) WITH (sharding = 'range')",
     "sent_rounds": "(name int PRIMARY KEY) WITH (sharding = 'range')",
 }
-_NEVER = ("72000", "XX000", "42704")
+_FORBIDDEN_SQLSTATES = ("72000", "XX000", "42704")
 """The errors that a consumer must never receive."""
 
 State = dict[str, Counter[tuple[int, ...]]]
@@ -75,7 +75,7 @@ class _Published:
     async def _announce(self, name: int, session: Session) -> None:
         """Add any further statements to a transfer's transaction."""
 
-    def _verdict(self, session: Session, source: State, copy: State) -> list[str]:
+    def _anomalies(self, session: Session, source: State, copy: State) -> list[str]:
         """Return the anomalies seen so far, and the differences between the source tables and their copy.
 
         With asynchronous replication nothing is reported, because a commit that was already sent can still be lost.
@@ -164,8 +164,8 @@ class SlotReader(_Published):
         if client.number:
             await self._write(client)
             return
-        asked, patience = client.random.choice((self._position, self._last_row)), client.random.randint(1, 200)
-        await client.attempt(partial(self._read, asked, patience, client.random.uniform(0, 1.5)))
+        start_lsn, new_rows_max = client.random.choice((self._position, self._last_row)), client.random.randint(1, 200)
+        await client.attempt(partial(self._read, start_lsn, new_rows_max, client.random.uniform(0, 1.5)))
         await asyncio.sleep(client.random.choice((0, 0, 0, 4)))
 
     async def _read(self, asked: int, patience: float, seconds: float, session: Session) -> None:
@@ -178,13 +178,13 @@ class SlotReader(_Published):
             with closing(await session.instance.upstreams.connect(session.database, "")) as upstream:
                 await self._stream(upstream, asked, len(self._rows) + patience, _now() + seconds)
         except NetworkError as error:
-            if error.sqlstate in _NEVER:
+            if error.sqlstate in _FORBIDDEN_SQLSTATES:
                 self.wrong.append(f"the consumer was told {error}")
 
     async def _stream(self, upstream: Upstream, asked: int, rows_max: float, end: float) -> None:
         options = "proto_version '1', publication_names 'sent,events', messages 'true'"
         await upstream.rows(f"START_REPLICATION SLOT reader LOGICAL {pgoutput.lsn_text(asked)} ({options})")
-        held: list[bytes] = []
+        txn_messages: list[bytes] = []
         commit = 0
         while _now() < end and len(self._rows) < rows_max:
             for message in await upstream.receive(end - _now()) or ():
@@ -193,23 +193,23 @@ class SlotReader(_Published):
                     relation = pgoutput.read_relation(message)
                     self._tables[relation.oid] = relation.name
                 elif kind == pgoutput.BEGIN:
-                    commit, held = pgoutput.read_begin(message), []
+                    commit, txn_messages = pgoutput.read_begin(message), []
                     if commit < asked:
                         self.wrong.append(f"the transaction at {commit} has come, though {asked} was asked for")
                 elif kind == pgoutput.COMMIT:
-                    self._commit(pgoutput.read_commit(message)[0], held)
+                    self._commit(pgoutput.read_commit(message)[0], txn_messages)
                 elif kind == pgoutput.MESSAGE and not pgoutput.read_emitted(message)[0]:
-                    self._hear(message)
+                    self._receive_emitted(message)
                 elif kind is not None:
-                    self._place(message, commit, len(held))
-                    held.append(message)
+                    self._place(message, commit, len(txn_messages))
+                    txn_messages.append(message)
                     if len(self._rows) >= rows_max:
                         break
             confirmed = max(self._position, self._last_row + 1)
             upstream.send(pgoutput.status(confirmed, confirmed, 0, answer=False))
             await asyncio.sleep(0.02)  # be slower than the sender
 
-    def _hear(self, message: bytes) -> None:
+    def _receive_emitted(self, message: bytes) -> None:
         _, position, _, content = pgoutput.read_emitted(message)
         if position > self._position:  # so an out-of-order message counts as missed
             self._position, self._heard[position] = position, int(content)
@@ -232,7 +232,7 @@ class SlotReader(_Published):
         if position <= self._position:
             return
         events: list[tuple[str, int]] = []
-        wanted: list[tuple[str, int]] = []
+        expected: list[tuple[str, int]] = []
         for message in messages:
             if message[pgoutput.DATA_HEADER] == pgoutput.TRUNCATE:
                 self._copy["sent_rounds"].clear()
@@ -248,10 +248,10 @@ class SlotReader(_Published):
             self._copy[table][row] += 1
             self._balances |= {row[0]: row[1]} if change.kind == pgoutput.UPDATE else {}
             if table == "sent_moves" and row[0] in self._announced:
-                wanted += [("I", row[0]), *[("M", row[0])] * _has_messages(row[0]), ("U", -row[0]), ("D", -row[0])]
+                expected += [("I", row[0]), *[("M", row[0])] * _has_messages(row[0]), ("U", -row[0]), ("D", -row[0])]
         self._copy["sent_accounts"] = Counter(self._balances.items())
-        if sorted(events, key=_transfer_of) != sorted(wanted, key=_transfer_of):
-            self.wrong.append(f"the transaction at {position} has the events {events} for {wanted}")
+        if sorted(events, key=_transfer_of) != sorted(expected, key=_transfer_of):
+            self.wrong.append(f"the transaction at {position} has the events {events} for {expected}")
         if sum(self._balances.values()) != 0:
             self.wrong.append(f"the transaction at {position}, after {self._position}, leaves {self._balances}")
         self._position = position
@@ -266,7 +266,7 @@ class SlotReader(_Published):
             if self._position > before:  # a long backlog is slow to read if statements are often preempted
                 end = _now() + CATCH_UP_SECONDS
         self.wrong += self._missed()
-        return self._verdict(session, source, self._copy)
+        return self._anomalies(session, source, self._copy)
 
 
 class Subscriber(_Published):
@@ -313,7 +313,7 @@ class Subscriber(_Published):
             await _in_mirror(self._look, session)
             await asyncio.sleep(0.5)
         await _in_mirror(_disable, session)
-        return self._verdict(session, source, copy)
+        return self._anomalies(session, source, copy)
 
 
 async def _disable(session: Session) -> None:
@@ -337,6 +337,6 @@ async def _subscribe(session: Session) -> None:
             raise
 
 
-async def _in_mirror(work: Any, beside: Session) -> Any:
-    session = Session(beside.instance, user=beside.user, database=MIRROR)
+async def _in_mirror(work: Any, source_session: Session) -> Any:
+    session = Session(source_session.instance, user=source_session.user, database=MIRROR)
     return await followed_by(work(session), session.close)

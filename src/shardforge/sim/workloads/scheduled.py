@@ -81,11 +81,11 @@ class FlakyDestination(MemoryDestination):
         """Return the archive as a process sees it after opening the destination."""
         return Archive(self, _HEADER, Codec(), on_this_thread, lambda: str(next(self._tokens)), operator())
 
-    def steady_archive(self) -> Archive:
+    def reliable_archive(self) -> Archive:
         """Return an archive over the same objects, without faults."""
-        place = MemoryDestination()
-        place._objects = self._objects
-        return Archive(place, _HEADER, Codec(), on_this_thread, process=operator())
+        destination = MemoryDestination()
+        destination._objects = self._objects
+        return Archive(destination, _HEADER, Codec(), on_this_thread, process=operator())
 
     def fail(self, random: Random) -> None:
         """Become unavailable or hang for a while."""
@@ -164,7 +164,7 @@ class Scheduled(BackedUp):
         if self._place is None:
             self._place, self._time = FlakyDestination(client.places, client.random), client.time
             self._place.full_seconds = FULL_SECONDS
-            self._archive = self._place.steady_archive()
+            self._archive = self._place.reliable_archive()
             self._wait_seconds *= client.patience
             every = client.random.choice(EVERY_SECONDS) if client.patience > 1 else EVERY_SECONDS[0]
             await client.insist(partial(set_schedule, every, "30d"))
@@ -178,9 +178,9 @@ class Scheduled(BackedUp):
     async def judge(self, session: Session) -> list[str]:
         """Check the schedule and the restores, and disable the schedule."""
         if self._verdict is None:
-            self._verdict = await self._judge_schedule(session) or self._given_up() + await super().judge(session)
+            self._verdict = await self._check_schedule(session) or self._given_up() + await super().judge(session)
         await session.execute(END_SCHEDULE)
-        return self._verdict + await _judge_release(session)
+        return self._verdict + await _check_release(session)
 
     async def _back_up_a_dump(self, session: Session) -> Timestamp:
         moment = await self._dump(session)
@@ -204,26 +204,26 @@ class Scheduled(BackedUp):
             if not self._time.misled
         ]
 
-    async def _judge_schedule(self, session: Session) -> list[str]:
+    async def _check_schedule(self, session: Session) -> list[str]:
         record = await _record_after(session, await session.coordinator.oracle.next(), self._wait_seconds)
         if record is None:
             return [f"no backup was made for {self._wait_seconds:g} s without faults"]
         there = spans_of([one for one in await self._archive.backups() if not one.beside])  # as a standby requires
-        wrong = [
+        anomalies = [
             f"the moments from {before[1]} to {after[0]} are missing"
             for before, after in pairwise(there)
             if after[0] - before[1] < GRACE_SECONDS * 1e6
         ]
         for first, last in record.spans:
             if not any(start <= first and last <= end for start, end in there):
-                wrong.append(f"the controller lists the moments from {first} to {last}, but the place has {there}")
-        for time_us in () if wrong else sorted({end for span in record.spans for end in span}):
-            name, (moment, _) = f"listed{time_us}", await moment_of(self._archive, as_time(time_us))
-            if moment is not None and name not in self._restored:
-                wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
-                await restore(LocalCluster(session.instance), self._archive, moment, 0, wanted, accept=accept)
-                self._restored[name] = moment
-        return wrong
+                anomalies.append(f"the controller lists the moments from {first} to {last}, but the place has {there}")
+        for time_us in () if anomalies else sorted({end for span in record.spans for end in span}):
+            name, (timestamp, _) = f"listed{time_us}", await moment_of(self._archive, as_time(time_us))
+            if timestamp is not None and name not in self._restored:
+                selection, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
+                await restore(LocalCluster(session.instance), self._archive, timestamp, 0, selection, accept=accept)
+                self._restored[name] = timestamp
+        return anomalies
 
 
 async def _record_after(session: Session, timestamp: Timestamp, seconds: float) -> Record | None:
@@ -236,13 +236,13 @@ async def _record_after(session: Session, timestamp: Timestamp, seconds: float) 
     return None
 
 
-async def _judge_release(session: Session) -> list[str]:
-    store, kept = session.instance.store, list[str]()
+async def _check_release(session: Session) -> list[str]:
+    store, retained = session.instance.store, list[str]()
     assert isinstance(store, Store), "the judge writes"
     for _ in range(int(WAIT_SECONDS * 2)):
         rows = await store.protected_timestamps.rows()
-        kept = [name for name, row in rows.items() if row.versions and name.startswith(_HEADER.place)]
-        if not kept:
+        retained = [name for name, row in rows.items() if row.versions and name.startswith(_HEADER.place)]
+        if not retained:
             return []
         await asyncio.sleep(0.5)
-    return [f"old versions are kept for {kept} after the schedule has ended"]
+    return [f"old versions are kept for {retained} after the schedule has ended"]

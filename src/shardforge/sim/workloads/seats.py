@@ -20,7 +20,7 @@ class Seats:
 
     def __init__(self) -> None:
         self._guests = 0
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Create the table, with all seats free."""
@@ -34,11 +34,11 @@ class Seats:
 
     async def _visit(self, session: Session, seat: int, guest: int, pause: float) -> None:
         await session.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
-        there = await rows_of(session, "SELECT guest FROM seated WHERE seat = $1", seat)
-        if len(there) > 1:
-            self._wrong.append(f"seat {seat} has the guests {there}")
+        occupants = await rows_of(session, "SELECT guest FROM seated WHERE seat = $1", seat)
+        if len(occupants) > 1:
+            self._anomalies.append(f"seat {seat} has the guests {occupants}")
         await asyncio.sleep(pause)
-        if there:
+        if occupants:
             await session.execute("DELETE FROM seated WHERE seat = $1", (seat,))
         else:
             await session.execute("INSERT INTO seated VALUES ($1, $2)", (seat, guest))
@@ -47,4 +47,4 @@ class Seats:
     async def judge(self, session: Session) -> list[str]:
         """Check that no seat ever had two guests."""
         crowded = await rows_of(session, "SELECT seat FROM seated GROUP BY seat HAVING count(*) > 1")
-        return [*self._wrong, *(f"seat {seat} has several guests in the end" for (seat,) in crowded)]
+        return [*self._anomalies, *(f"seat {seat} has several guests in the end" for (seat,) in crowded)]

@@ -11,7 +11,7 @@ from shardforge.sim.clients import Client, copy_in, execute_all, rows_of
 from shardforge.sql.session.session import Session
 
 ROWS: Final = 30
-IN_A_BLOCK: Final = 0.25
+BLOCK_PROBABILITY: Final = 0.25
 PAUSE_SECONDS_MAX: Final = 0.4
 """The maximum pause before a load.
 
@@ -46,7 +46,7 @@ class Shipments:
 
     def __init__(self) -> None:
         self._copies: list[Operation] = []
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Create the table, and the archive table that receives its rows before it is emptied."""
@@ -66,10 +66,10 @@ class Shipments:
 
     async def _load(self, batch: int, client: Client, session: Session) -> None:
         data = "".join(f"{batch}\t{place}\t{batch * ROWS + place}\t1.25\n" for place in range(ROWS)).encode()
-        if in_block := client.random.random() < IN_A_BLOCK:
+        if in_block := client.random.random() < BLOCK_PROBABILITY:
             await session.execute("BEGIN")
         if not await copy_in(session, COMMAND, data, client.random):
-            self._wrong.append(f"batch {batch} was refused for a duplicate key")
+            self._anomalies.append(f"batch {batch} was refused for a duplicate key")
         if in_block:
             await session.execute("COMMIT")
 
@@ -79,18 +79,18 @@ class Shipments:
         found, [(unindexed,)] = await rows_of(session, LOOK), await rows_of(session, UNINDEXED)
         await session.execute("COMMIT")
         if unindexed:
-            self._wrong.append(f"an index lacks {unindexed} loaded rows")
+            self._anomalies.append(f"an index lacks {unindexed} loaded rows")
         for batch, count, right in found:
             if (count, right) != (ROWS, ROWS):
-                self._wrong.append(f"batch {batch} has {count} rows, {right} of them with their price")
+                self._anomalies.append(f"batch {batch} has {count} rows, {right} of them with their price")
         there = {batch for batch, *_ in found}
         for copy in self._copies:
             if copy.outcome == "ok" and copy.ended < began and copy.value not in there:
-                self._wrong.append(f"batch {copy.value} was acknowledged and is lost")
+                self._anomalies.append(f"batch {copy.value} was acknowledged and is lost")
             if copy.outcome == "refused" and copy.value in there:
-                self._wrong.append(f"batch {copy.value} was refused and is there")
+                self._anomalies.append(f"batch {copy.value} was refused and is there")
 
     async def judge(self, session: Session) -> list[str]:
         """Return the anomalies so far, and those in the final state."""
         await self._check(float("inf"), session)
-        return list(dict.fromkeys(self._wrong))
+        return list(dict.fromkeys(self._anomalies))

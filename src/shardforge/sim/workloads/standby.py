@@ -26,7 +26,7 @@ from shardforge.ids import INFINITY
 from shardforge.node.standby import DEMOTE, FOLLOW, PROMOTE, TAKE_OVER
 from shardforge.rpc.calls import Method
 from shardforge.sim import truth
-from shardforge.sim.clients import Client, ends_well, execute_all, rows_of
+from shardforge.sim.clients import Client, completes, execute_all, rows_of
 from shardforge.sim.workloads.scheduled import DESTINATION, END_SCHEDULE, FlakyDestination, set_schedule
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.sql.session.session import Session
@@ -103,7 +103,7 @@ class Standby:
         self._begun: dict[int, int] = {}
         self._ended: dict[int, int] = {}
         """A timestamp before each transaction's commit, and one after it if it was acknowledged."""
-        self._is_promoted = self._may_be_called_off = False
+        self._is_promoted = self._may_be_cancelled = False
 
     async def prepare(self, session: Session) -> None:
         """Run transaction 0 on the primary."""
@@ -160,7 +160,7 @@ class Standby:
     async def _operate(self, primary: Client, place: FlakyDestination) -> None:
         standby, random = primary.remote, primary.random
         await self._follow(primary, place)
-        if random.random() < 0.4 and not self._may_be_called_off:
+        if random.random() < 0.4 and not self._may_be_cancelled:
             await _command(primary, DEMOTE, True)
             _, rows = await primary.insist(truth.dump)
             await _command(standby, PROMOTE, _PLAINLY)
@@ -173,7 +173,7 @@ class Standby:
         if random.random() < 0.7 and not (primary.time.misled or standby.time.misled):
             await _command(standby, TAKE_OVER, None)
             await _command(primary, DEMOTE, False)
-            if await ends_well(_command(primary, PROMOTE, _PLAINLY, "55000"), "55000") and not self._may_be_called_off:
+            if await completes(_command(primary, PROMOTE, _PLAINLY, "55000"), "55000") and not self._may_be_cancelled:
                 self.wrong.append("two clusters take writes")
         await primary.insist(_allow_writes)
 
@@ -196,31 +196,31 @@ class Standby:
                 await _command(primary, DEMOTE, True)
                 primary.last_error = ""
                 await _command(primary, PROMOTE, _PLAINLY)
-                self._may_be_called_off |= bool(primary.last_error)  # an unanswered attempt can still take effect
+                self._may_be_cancelled |= bool(primary.last_error)  # an unanswered attempt can still take effect
         while self.seen < 0:
             await _command(standby, FOLLOW, (DESTINATION, "", 0.0))
             await asyncio.sleep(PAUSE_SECONDS)
             await standby.attempt(self._read)
 
-    async def _fail_over(self, primary: Client, place: FlakyDestination) -> None:
+    async def _fail_over(self, primary: Client, destination: FlakyDestination) -> None:
         """Promote the standby immediately, to a point within the last backup, or after applying all backups."""
         standby, random, chance = primary.remote, primary.random, primary.random.random()
-        last = (await place.steady_archive().backups())[-1]
-        timeline, least, most = timeline_of([last]), 0, int(INFINITY)
-        wanted_us = random.randint(min(timeline.time_of(last.since), last.time_us), last.time_us)
+        last = (await destination.reliable_archive().backups())[-1]
+        timeline, earliest, latest = timeline_of([last]), 0, int(INFINITY)
+        target_us = random.randint(min(timeline.time_of(last.since), last.time_us), last.time_us)
         if chance < 0.3:
             await _command(standby, PROMOTE, (0, True, False))
         elif chance < 0.7 and not primary.time.misled:
-            if await ends_well(_command(standby, PROMOTE, (wanted_us, False, False), "22023"), "22023"):
-                least = most = min(max(last.since, timeline.timestamp_at(wanted_us)), last.until)
+            if await completes(_command(standby, PROMOTE, (target_us, False, False), "22023"), "22023"):
+                earliest = latest = min(max(last.since, timeline.timestamp_at(target_us)), last.until)
             else:  # the standby is already past that point
                 await _command(standby, PROMOTE, _PLAINLY)
         else:
             await _command(standby, PROMOTE, _PLAINLY)
-            least = last.until
+            earliest = last.until
         promoted = await standby.insist(lambda session: records.wait_for_promotion(session.instance))
-        if not least <= promoted.applied <= most:
-            self.wrong.append(f"the standby was promoted at {promoted.applied}, not at {least}")
+        if not earliest <= promoted.applied <= latest:
+            self.wrong.append(f"the standby was promoted at {promoted.applied}, not at {earliest}")
 
     async def _check_promoted(self, session: Session) -> None:
         await self._read(session)

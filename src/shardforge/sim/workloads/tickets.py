@@ -51,26 +51,26 @@ class Tickets:
         self.sales.append(sale)
         if client.random.random() < 0.5:
             pause = client.random.uniform(0, THINKING_SECONDS)
-            answer = await client.attempt(lambda session: _in_a_block(session, number, desk, pause))
+            answer = await client.attempt(lambda session: _sell_in_block(session, number, desk, pause))
         else:
-            answer = await client.attempt(lambda session: _at_once(session, number, desk))
+            answer = await client.attempt(lambda session: _sell_in_one_statement(session, number, desk))
         sale.id, sale.outcome = answer.value or 0, answer.outcome
 
     async def judge(self, session: Session) -> list[str]:
         """Check that each sale happened at most once and matches its client's outcome, and that its desk counted it."""
         tickets = await rows_of(session, "SELECT id, sale, desk FROM tickets")
-        wrong = []
+        anomalies = []
         for desk, sold in await rows_of(session, "SELECT id, sold FROM desks"):
-            if sold != (there := sum(ticket[2] == desk for ticket in tickets)):
-                wrong.append(f"desk {desk} has counted {sold} of {there} tickets")
+            if sold != (stored := sum(ticket[2] == desk for ticket in tickets)):
+                anomalies.append(f"desk {desk} has counted {sold} of {stored} tickets")
         for number, sale in enumerate(self.sales):
             ids = [ticket[0] for ticket in tickets if ticket[1] == number]
             if ids != {"ok": [sale.id], "refused": []}.get(sale.outcome, ids[:1]):
-                wrong.append(f"sale {number} has the tickets {ids}, and its client knows {sale}")
-        return wrong
+                anomalies.append(f"sale {number} has the tickets {ids}, and its client knows {sale}")
+        return anomalies
 
 
-async def _in_a_block(session: Session, number: int, desk: int, pause: float) -> int:
+async def _sell_in_block(session: Session, number: int, desk: int, pause: float) -> int:
     await session.execute("BEGIN")
     [(ticket,)] = await rows_of(session, "INSERT INTO tickets (sale, desk) VALUES ($1, $2) RETURNING id", number, desk)
     await asyncio.sleep(pause)
@@ -81,7 +81,7 @@ async def _in_a_block(session: Session, number: int, desk: int, pause: float) ->
     return int(ticket)
 
 
-async def _at_once(session: Session, number: int, desk: int) -> int:
+async def _sell_in_one_statement(session: Session, number: int, desk: int) -> int:
     counted = f"WITH counted AS (UPDATE desks SET sold = sold + 1 WHERE id = {desk} RETURNING id)"
     sql = f"{counted} INSERT INTO tickets (sale, desk) SELECT {number}, id FROM counted RETURNING id"
     [(ticket,)] = await rows_of(session, sql)

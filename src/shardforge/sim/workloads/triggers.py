@@ -34,7 +34,7 @@ _SUMS = """
     FROM customers c
     UNION ALL SELECT 'the trail', coalesce(sum(change), 0), (SELECT coalesce(sum(amount), 0) FROM orders)
     FROM order_trail"""
-_PLACE = """INSERT INTO orders VALUES ($1, $2, $3)
+_UPSERT_ORDER = """INSERT INTO orders VALUES ($1, $2, $3)
     ON CONFLICT (id) DO UPDATE SET customer = excluded.customer, amount = excluded.amount"""
 
 
@@ -42,7 +42,7 @@ class Triggers:
     """Each committed change must fire its trigger once, so that the totals agree with the orders in every snapshot."""
 
     def __init__(self) -> None:
-        self._wrong: list[str] = []
+        self._anomalies: list[str] = []
 
     async def prepare(self, session: Session) -> None:
         """Create customers without orders."""
@@ -53,13 +53,13 @@ class Triggers:
         """Change some orders, or check the sums."""
         random = client.random
         if random.random() < 0.2:
-            self._wrong += (await client.attempt(_wrong_sums)).value or []
+            self._anomalies += (await client.attempt(_check_sums)).value or []
             return
         order, customer = random.randrange(ORDERS), random.randint(1, CUSTOMERS)
 
         async def change(session: Session) -> None:
             await session.execute(f"BEGIN ISOLATION LEVEL {random.choice(LEVELS)}")
-            await session.execute(_PLACE, (order, customer, random.randint(1, 99)))
+            await session.execute(_UPSERT_ORDER, (order, customer, random.randint(1, 99)))
             await asyncio.sleep(random.uniform(0, THINKING_SECONDS))
             if random.random() < 0.3:
                 await session.execute("SAVEPOINT placed")
@@ -71,9 +71,9 @@ class Triggers:
 
     async def judge(self, session: Session) -> list[str]:
         """Return the anomalies that readers saw, and those in the final state."""
-        return [*self._wrong, *await _wrong_sums(session)]
+        return [*self._anomalies, *await _check_sums(session)]
 
 
-async def _wrong_sums(session: Session) -> list[str]:
+async def _check_sums(session: Session) -> list[str]:
     sums = await rows_of(session, _SUMS)
     return [f"{who} has {booked}, and the orders have {ordered}" for who, booked, ordered in sums if booked != ordered]

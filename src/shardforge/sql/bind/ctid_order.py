@@ -16,7 +16,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 
 _LOWER_OPERAND: Final = {"tidlt": 0, "tidle": 0, "tidgt": 1, "tidge": 1}
-_CHOICES: Final = ("min", "max", "tidlarger", "tidsmaller", "bttidcmp")
+_ORDERING_FUNCTIONS: Final = ("min", "max", "tidlarger", "tidsmaller", "bttidcmp")
 _EQUALITIES: Final = (1292, 1265)
 """The pg_proc oids of tideq and tidne."""
 
@@ -29,7 +29,7 @@ def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
     nodes = list(walk.nodes(statement))
     if not any(isinstance(node, tree.Change) for node in nodes):
         return statement
-    if not any(map(_orders, nodes)) or any(map(_is_lower_bound, nodes)):
+    if not any(map(_orders_ctids, nodes)) or any(map(_is_lower_bound, nodes)):
         return statement
     return walk.transformed(statement, _dated)
 
@@ -52,10 +52,10 @@ def _has_ctid(value: tree.Expression) -> bool:
     return value.type in (oids.TID, type_by_oid(oids.TID).array)
 
 
-def _orders(node: Any) -> bool:
+def _orders_ctids(node: Any) -> bool:
     match node:
         case tree.Call(proc=proc, name=name, args=args) | tree.AggregateCall(proc=proc, name=name, args=args):
-            may_order = name in _LOWER_OPERAND or name in _CHOICES or proc >= FIRST_USER_OID
+            may_order = name in _LOWER_OPERAND or name in _ORDERING_FUNCTIONS or proc >= FIRST_USER_OID
             return may_order and any(map(_has_ctid, args))
         case tree.MinMax(args=args) | tree.RowCompare(left=args):
             return any(map(_has_ctid, args))

@@ -87,16 +87,16 @@ class Definition:
 
     def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
         """The row type's (name, column) pairs as of the text's creation. The column is None if it was dropped since."""
-        known = self._rows.get(row.id)
-        if known is None:
+        bound_row = self._rows.get(row.id)
+        if bound_row is None:
             return [(column.name, column) for column in fields_of(row)]
-        now = {column.id: column for column in fields_of(row)}
-        return [(name, now.get(number)) for number, name in known.columns]
+        current = {column.id: column for column in fields_of(row)}
+        return [(name, current.get(number)) for number, name in bound_row.columns]
 
     def names_of(self, row: RowType, aliases: Sequence[str] = ()) -> list[str]:
         """The text's name for each current column. A column added later gets an empty name, so nothing matches it."""
-        places = enumerate(self.columns(row))
-        names = {own.id: aliases[at] if at < len(aliases) else name for at, (name, own) in places if own is not None}
+        numbered = enumerate(self.columns(row))
+        names = {own.id: aliases[at] if at < len(aliases) else name for at, (name, own) in numbered if own is not None}
         return [names.get(column.id, "") for column in fields_of(row)]
 
     def column(self, row: RowType, name: str) -> Column | None:
@@ -221,17 +221,17 @@ def stored_definition(bindings: Bindings | None) -> Definition:
 
 def marked(tree: Node, definition: Definition) -> Node:
     """Mark a tree's unmarked nodes with this definition. The tree is mutated, so it must not be shared."""
-    waiting: list[Any] = [] if definition is BY_PATH else [tree]
-    while waiting:
+    stack: list[Any] = [] if definition is BY_PATH else [tree]
+    while stack:
         yield_point()
-        node = waiting.pop()
+        node = stack.pop()
         for key, value in node.items() if isinstance(node, dict) else ():
             if isinstance(value, list):
-                waiting += value
+                stack += value
             elif isinstance(value, dict) and MARK not in value:
                 if (key[0].isupper() and key not in _LEAVES) or (key in _UNWRAPPED and len(value) > 1):
                     value[MARK] = definition
-                waiting.append(value)
+                stack.append(value)
     return tree
 
 

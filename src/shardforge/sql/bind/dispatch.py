@@ -64,33 +64,33 @@ def bind_in(scope: Scope, node: Node, clause: str) -> Expression:
         scope.clause = before
 
 
-def bind_instead(scope: Scope, node: Node, meant: Node) -> Expression:
-    """Bind the equivalent expression `meant` instead of `node`. Printed definitions also show `meant`."""
+def bind_instead(scope: Scope, node: Node, equivalent: Node) -> Expression:
+    """Bind the equivalent expression `equivalent` instead of `node`. Printed definitions also show `equivalent`."""
     if scope.shared.env.meanings is not None:
-        scope.shared.env.meanings.replacements[id(node)] = meant
-    return bind(scope, marked(meant, scope.shared.definition))
+        scope.shared.env.meanings.replacements[id(node)] = equivalent
+    return bind(scope, marked(equivalent, scope.shared.definition))
 
 
 def location_of(node: Node) -> int | None:
     """The start of an expression, as PostgreSQL reports it (exprLocation: the leftmost part)."""
     for name, inner in node.items():
-        own = inner.get("location", 0) if name not in _WITHOUT_LOCATION else None
-        if own == -1:
-            own = None
+        node_location = inner.get("location", 0) if name not in _WITHOUT_LOCATION else None
+        if node_location == -1:
+            node_location = None
         if name == "A_Expr":
             left = inner.get("lexpr")
-            candidates = [own, location_of(left) if left and "List" not in left else None]
+            candidates = [node_location, location_of(left) if left and "List" not in left else None]
         elif name == "TypeCast" and "A_Const" in inner["arg"]:
             return location_of(inner["arg"])
         elif name == "TypeCast":
             type_location = inner.get("typeName", {}).get("location")
-            candidates = [own, type_location, location_of(inner["arg"])]
+            candidates = [node_location, type_location, location_of(inner["arg"])]
         elif name in ("CollateClause", "NullTest", "BooleanTest", "A_Indirection"):
-            candidates = [own, location_of(inner["arg"])]
+            candidates = [node_location, location_of(inner["arg"])]
         elif name == "BoolExpr":
-            candidates = [own, location_of(inner["args"][0])]
+            candidates = [node_location, location_of(inner["args"][0])]
         else:
-            return own
+            return node_location
         known = [c for c in candidates if c is not None and c >= 0]
         return min(known) if known else None
     return None

@@ -50,7 +50,7 @@ SNAPSHOT: Final = 1 << 17
 
 UNKNOWN: Final = COUNTED | CHANGES | CHANGES << _SEES
 
-BESIDE_WRITES: Final = READS | CHANGES & ~(SEQUENCE | QUEUES)
+FORCES_ROW_BY_ROW: Final = READS | CHANGES & ~(SEQUENCE | QUEUES)
 """Effects that force a statement to write each row before it evaluates the next.
 
 Sequences are exempt, because a failure is allowed to leave gaps in them.

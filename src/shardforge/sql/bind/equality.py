@@ -12,7 +12,7 @@ from typing import Any, Final
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.walk import field_names
 
-_MADE: Final = {
+_DEFINING_PAIRS: Final = {
     (tree.Scan, "columns"),
     (tree.VirtualScan, "columns"),
     (tree.CteScan, "columns"),
@@ -24,7 +24,7 @@ _MADE: Final = {
     (tree.Window, "calls"),
 }
 """Fields that hold pairs whose first element is the id of a column that the relation defines."""
-_LISTED: Final = {
+_DEFINING_IDS: Final = {
     (tree.Values, "columns"),
     (tree.FunctionScan, "columns"),
     (tree.FunctionScan, "ordinality"),
@@ -33,7 +33,7 @@ _LISTED: Final = {
     (tree.Cte, "step_columns"),
 }
 """Fields that hold only ids of columns that the relation defines."""
-_USED: Final = {
+_REFERENCING_IDS: Final = {
     (tree.ColumnRef, "column"),
     (tree.OutputColumn, "column"),
     (tree.SetOperation, "left_columns"),
@@ -70,14 +70,14 @@ class _Renaming:
 
     def _field(self, kind: type, name: str, a: Any, b: Any) -> bool:
         field = (kind, name)
-        if field in _MADE:
+        if field in _DEFINING_PAIRS:
             return len(a) == len(b) and all(
-                self._make(one[0], other[0]) and self._rest(kind, one[1], other[1])
+                self._make(one[0], other[0]) and self._values_alike(kind, one[1], other[1])
                 for one, other in zip(a, b, strict=True)
             )
-        if field in _LISTED:
+        if field in _DEFINING_IDS:
             return self._ids(a, b, made=True)
-        if field in _USED:
+        if field in _REFERENCING_IDS:
             return self._ids(a, b, made=False)
         if name == "outer" and kind is tree.Subquery:
             return True  # derived from the query
@@ -87,7 +87,7 @@ class _Renaming:
             return bool(self._ctes.get(a, a) == b)
         return self.alike(a, b)
 
-    def _rest(self, kind: type, a: Any, b: Any) -> bool:
+    def _values_alike(self, kind: type, a: Any, b: Any) -> bool:
         return bool(self._columns.get(a, a) == b) if kind is tree.CteScan else self.alike(a, b)
 
     def _make(self, a: int, b: int) -> bool:

@@ -38,13 +38,13 @@ def descendants(catalog: CatalogSnapshot, table: Table) -> list[tuple[Table, int
     """All descendants of a table, once each, with the number of their parents in the tree."""
     found: dict[int, Table] = {table.id: table}
     edges: dict[int, int] = {}
-    waiting = [table]
-    while waiting:
-        for child in children_of(catalog, waiting.pop(0)):
+    pending = [table]
+    while pending:
+        for child in children_of(catalog, pending.pop(0)):
             edges[child.id] = edges.get(child.id, 0) + 1
             if child.id not in found:
                 found[child.id] = child
-                waiting.append(child)
+                pending.append(child)
     return [(found[oid], count) for oid, count in edges.items()]
 
 
@@ -83,13 +83,13 @@ def members(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[Table, dic
 
     `table` can be a result of `whole_table`.
     """
-    own = catalog.table_by_id(table.id)
-    assert own is not None, "the table is there"
-    others: dict[int, dict[int, int]] = {}
-    for number, child, column in _others(catalog, own):
-        others.setdefault(child.id, {})[number] = column.id
-    for member in (own, *(child for child, _ in descendants(catalog, own))):
-        yield member, {**attnums_by_name(table, member), **others.get(member.id, {})}
+    parent = catalog.table_by_id(table.id)
+    assert parent is not None, "the table is there"
+    extra_attnums: dict[int, dict[int, int]] = {}
+    for number, child, column in _others(catalog, parent):
+        extra_attnums.setdefault(child.id, {})[number] = column.id
+    for member in (parent, *(child for child, _ in descendants(catalog, parent))):
+        yield member, {**attnums_by_name(table, member), **extra_attnums.get(member.id, {})}
 
 
 def _others(catalog: CatalogSnapshot, table: Table) -> Iterator[tuple[int, Table, Column]]:

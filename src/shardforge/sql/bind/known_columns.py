@@ -19,11 +19,11 @@ from shardforge.sql.catalog.descriptors import RowType, fields_of
 def name_columns(definition: Definition, row: RowType, columns: Sequence[RangeColumn]) -> list[RangeColumn | None]:
     """Rename columns to the definition's names. Returns them in their original positions, None if dropped."""
     by_number = {}
-    shown = (column for column in columns if not column.hidden)
-    for own, name, column in zip(fields_of(row), definition.names_of(row), shown, strict=True):
-        column.name, column.origin = name, (row.id, own)
-        by_number[own.id] = column
-    return [None if own is None else by_number[own.id] for _, own in definition.columns(row)]
+    visible = (column for column in columns if not column.hidden)
+    for field, name, column in zip(fields_of(row), definition.names_of(row), visible, strict=True):
+        column.name, column.origin = name, (row.id, field)
+        by_number[field.id] = column
+    return [None if field is None else by_number[field.id] for _, field in definition.columns(row)]
 
 
 def known_row(definition: Definition, relation: RowType, row: NamespaceEntry) -> NamespaceEntry:
@@ -35,17 +35,17 @@ def known_row(definition: Definition, relation: RowType, row: NamespaceEntry) ->
     return replace(row, columns=columns)
 
 
-def known_places(item: RangeItem) -> list[RangeColumn | None]:
+def alias_positions(item: RangeItem) -> list[RangeColumn | None]:
     """The columns of a FROM item in the positions to which a column alias list applies."""
     if item.places is not None:
         return item.places
     if not isinstance(item, JoinItem):
         return [column for column in item.columns if not column.hidden]
-    shown = {id(column.source if item.aliased else column): column for column in item.columns}
+    by_source = {id(column.source if item.aliased else column): column for column in item.columns}
     inner = {id(column) for side in (item.left, item.right) for column in side.columns}
-    below = [*known_places(item.left), *known_places(item.right)]
-    merged = [column for key, column in shown.items() if key not in inner]
-    return [*merged, *(shown.get(id(column)) for column in below if column is None or id(column) in shown)]
+    below = [*alias_positions(item.left), *alias_positions(item.right)]
+    merged = [column for key, column in by_source.items() if key not in inner]
+    return [*merged, *(by_source.get(id(column)) for column in below if column is None or id(column) in by_source)]
 
 
 def source_names(select: Node, below: RowType) -> tuple[str, list[str]]:

@@ -17,9 +17,9 @@ DISTANCE_MAX: Final = 3
 
 def missing_column(scope: Scope, name: str, location: int | None, *, qualifier: str | None = None) -> QueryError:
     """Error 42703, with a hint if the query has a column of the same or a similar name."""
-    shown = f'column "{name}"' if qualifier is None else f"column {qualifier}.{name}"
+    label = f'column "{name}"' if qualifier is None else f"column {qualifier}.{name}"
     hint = _hint(scope, name, qualifier)
-    return scope.shared.error(f"{shown} does not exist", "42703", location, hint=hint)
+    return scope.shared.error(f"{label} does not exist", "42703", location, hint=hint)
 
 
 def _hint(scope: Scope, name: str, qualifier: str | None) -> str:

@@ -46,15 +46,15 @@ def partition_map(catalog: CatalogSnapshot, table: Table) -> PartitionMap:
     overlay = snapshot.version if snapshot.changes else 0
     maps: dict[tuple[int, bool], _Known] = snapshot.derived.setdefault(PartitionMap, {})
     key = table.id, bool(overlay)
-    known = maps.get(key)
-    if known is not None and known.is_of(table, overlay):
-        return known.map
+    cached = maps.get(key)
+    if cached is not None and cached.is_of(table, overlay):
+        return cached.map
     parts = filter(None, map(snapshot.table_by_id, table.partitions))
-    made = PartitionMap(table.partitioning, [(part.id, part.bound) for part in parts if part.bound is not None])
-    if known is None and len(maps) >= MAPS_MAX:
+    built = PartitionMap(table.partitioning, [(part.id, part.bound) for part in parts if part.bound is not None])
+    if cached is None and len(maps) >= MAPS_MAX:
         del maps[next(iter(maps))]
-    maps[key] = _Known(table, overlay, made)
-    return made
+    maps[key] = _Known(table, overlay, built)
+    return built
 
 
 def has_own_actions(partition: Table) -> bool:
@@ -76,8 +76,8 @@ def _parent_unless_plain(relation: StoredRelation) -> tuple[int, ...]:
 
 def root_of(catalog: CatalogSnapshot, table: Table) -> int:
     """The oid of the table at the top of a partition's tree. Any other table is its own root."""
-    above = None if table.bound is None else catalog.table_by_id(table.bound.parent)
-    return table.id if above is None else root_of(catalog, above)
+    parent = None if table.bound is None else catalog.table_by_id(table.bound.parent)
+    return table.id if parent is None else root_of(catalog, parent)
 
 
 def partitions_in_order(catalog: CatalogSnapshot, table: Table, kept: Kept | None = None) -> list[Table]:

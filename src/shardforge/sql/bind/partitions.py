@@ -1,7 +1,7 @@
 """Binds a partitioned table or an inheritance parent in FROM, as the concatenated rows of its member tables.
 
 An inheritance parent is bound as the union of its members. A partitioned table remains a single scan until the planner
-replaces it with the partitions that it needs (`partitions_read`). Privileges are checked on the named table only.
+replaces it with the partitions that it needs (`expand_partitions`). Privileges are checked on the named table only.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class _Part(NamedTuple):
     within: tuple[Within, ...]
 
 
-def partitions_read(
+def expand_partitions(
     catalog: CatalogSnapshot, scan: Scan, kept: Kept | None, new_column: Callable[[], ColumnId]
 ) -> Relation:
     """Expand a scan of a partitioned table (`Scan.spread`) into scans of its partitions.
@@ -104,24 +104,24 @@ def partitions_read(
         return replace(scan, spread=0)
     types = SYSTEM_TYPES | {column.id: column.type_oid for column in scan.table.columns}
     union = _Union(scan.alias, scan.columns, types, new_column)
-    return union.of_chosen(leaves[0]) if kept is not None and len(leaves) == 1 else union.of(leaves)
+    return union.scan_single(leaves[0]) if kept is not None and len(leaves) == 1 else union.of(leaves)
 
 
 def _leaves(catalog: CatalogSnapshot, root: Table, kept: Kept | None) -> Iterator[_Part]:
-    waiting = [_Part(root, {column.id: column.id for column in root.columns}, ())]
-    while waiting:
+    pending = [_Part(root, {column.id: column.id for column in root.columns}, ())]
+    while pending:
         yield_point()
-        table, attnums, within = part = waiting.pop()  # depth first
+        table, attnums, within = part = pending.pop()  # depth first
         if table.partitioning is None:
             yield part
             continue
-        known = partition_map(catalog, table)
+        routing = partition_map(catalog, table)
         for partition in reversed(partitions_in_order(catalog, table, kept)):
             renamed = attnums_in(table, partition)
-            above = [replace_attnums(level, renamed) for level in within]
+            outer_bounds = [replace_attnums(level, renamed) for level in within]
             key = tuple(renamed.get(column.pruning_column, 0) for column in table.partitioning.columns)
-            theirs = {own: renamed[there] for own, there in attnums.items() if there in renamed}
-            waiting.append(_Part(partition, theirs, (*above, Within(known, partition.id, key))))
+            partition_attnums = {own: renamed[there] for own, there in attnums.items() if there in renamed}
+            pending.append(_Part(partition, partition_attnums, (*outer_bounds, Within(routing, partition.id, key))))
 
 
 type _Rows = tuple[Relation, tuple[ColumnId, ...]]
@@ -139,9 +139,9 @@ class _Union:
 
     def of(self, parts: Sequence[_Part]) -> Relation:
         """UNION ALL of the parts."""
-        return self._joined([self._scan(part) for part in parts], self._columns)
+        return self._union_all([self._scan(part) for part in parts], self._columns)
 
-    def of_chosen(self, part: _Part) -> Relation:
+    def scan_single(self, part: _Part) -> Relation:
         """Scan the only partition that survived pruning as an ordinary table, so that the fast paths apply."""
         if any(attnum > 0 and attnum not in part.attnums for _, attnum in self._used):
             return self.of([part])
@@ -153,10 +153,10 @@ class _Union:
         outputs: list[tuple[ColumnId, Expression]] = []
         for (_, attnum), oid in zip(self._used, self._types, strict=True):
             column = self._new_column()
-            there = part.attnums.get(attnum, 0) if attnum > 0 else attnum
+            part_attnum = part.attnums.get(attnum, 0) if attnum > 0 else attnum
             value: Expression = Const(None, oid)
-            if there or attnum == 0:
-                pairs.append((column, there))
+            if part_attnum or attnum == 0:
+                pairs.append((column, part_attnum))
                 value = ColumnRef(column, oid)
             outputs.append((self._new_column(), value))
         scan = Scan(part.table, self._alias, tuple(pairs), part.within, part=True)
@@ -164,19 +164,19 @@ class _Union:
             return scan, tuple(column for column, _ in pairs)
         return Project(scan, tuple(outputs)), tuple(column for column, _ in outputs)
 
-    def _joined(self, parts: Sequence[_Rows], columns: tuple[ColumnId, ...]) -> Relation:
+    def _union_all(self, parts: Sequence[_Rows], columns: tuple[ColumnId, ...]) -> Relation:
         """UNION ALL of the parts, as a balanced tree."""
         if len(parts) == 1:
-            relation, given = parts[0]
-            outputs = zip(columns, given, self._types, strict=True)
+            relation, input_columns = parts[0]
+            outputs = zip(columns, input_columns, self._types, strict=True)
             return Project(relation, tuple((column, ColumnRef(own, oid)) for column, own, oid in outputs))
         halves: list[_Rows] = []
         for half in (parts[: len(parts) // 2], parts[len(parts) // 2 :]):
             if len(half) == 1:
                 halves.append(half[0])
             else:
-                made = tuple(self._new_column() for _ in columns)
-                halves.append((self._joined(half, made), made))
+                half_columns = tuple(self._new_column() for _ in columns)
+                halves.append((self._union_all(half, half_columns), half_columns))
         (left, left_columns), (right, right_columns) = halves
         return SetOperation("union", True, left, right, left_columns, right_columns, columns, self._types)
 

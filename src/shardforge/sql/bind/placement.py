@@ -48,15 +48,15 @@ def check_aggregate(home: Scope, location: int | None) -> None:
     """Raise 42803 if the current clause of the aggregate's query level does not allow aggregates."""
     if home.clause in _AGGREGATES_ALLOWED:
         return
-    place = CLAUSES[home.clause]
-    raise home.shared.error(f"aggregate functions are not allowed in {place}", "42803", location)
+    clause_name = CLAUSES[home.clause]
+    raise home.shared.error(f"aggregate functions are not allowed in {clause_name}", "42803", location)
 
 
 def check_window(scope: Scope, location: int | None) -> None:
     """Raise 42P20 if the current clause does not allow window functions."""
     if scope.clause not in _WINDOWS_ALLOWED:
-        place = CLAUSES[scope.clause]
-        raise scope.shared.error(f"window functions are not allowed in {place}", "42P20", location)
+        clause_name = CLAUSES[scope.clause]
+        raise scope.shared.error(f"window functions are not allowed in {clause_name}", "42P20", location)
 
 
 def check_set_returning(scope: Scope, location: int | None) -> None:
@@ -69,6 +69,6 @@ def check_set_returning(scope: Scope, location: int | None) -> None:
             hint="You might be able to move the set-returning function into a LATERAL FROM item.",
         )
     if scope.clause not in _SETS_ALLOWED:
-        place = CLAUSES[scope.clause]
-        raise scope.shared.error(f"set-returning functions are not allowed in {place}", "0A000", location)
+        clause_name = CLAUSES[scope.clause]
+        raise scope.shared.error(f"set-returning functions are not allowed in {clause_name}", "0A000", location)
     scope.has_srf = True

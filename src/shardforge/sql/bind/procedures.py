@@ -52,6 +52,6 @@ def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
         )
     refuse_aggregate_clauses(scope, node)
     args, _ = complete_arguments(scope, found, arguments, location)
-    texts = derivation(args, scope.shared)
-    collation = "" if texts is None else texts.of_arguments(args)
+    collations = derivation(args, scope.shared)
+    collation = "" if collations is None else collations.of_arguments(args)
     return ProcedureCall(found.row.oid, ordered(args, scope.shared), found.order, collation)

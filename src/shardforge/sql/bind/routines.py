@@ -62,7 +62,7 @@ def declared_row(catalog: CatalogSnapshot | None, row: pgdata.ProcRow) -> pgdata
     return row if known is None else row_of(known.routine, declared=True)
 
 
-def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
+def user_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
     """The user-defined operators of this name in the named schema, or on the search path."""
     catalog: Any = scope.shared.catalog
     found = [] if catalog is None else catalog.routines.operators(names[-1])
@@ -75,8 +75,8 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
 def operators_on_path(scope: Scope, names: Sequence[str], kind: str) -> Iterator[OperatorCandidate]:
     """All operators of this name and `oprkind` in search path order, including shadowed ones."""
     own = scope.shared.catalog.routines.operators(names[-1])
-    for schema_id, among in _path(scope, names):
-        yield from shipped_operators(names[-1], kind, among)
+    for schema_id, builtin_sources in _path(scope, names):
+        yield from shipped_operators(names[-1], kind, builtin_sources)
         yield from operator_candidates((operator_row(*one) for one in own if one[1].schema_id == schema_id), kind)
 
 
@@ -85,9 +85,9 @@ def functions_on_path(
 ) -> Iterator[FunctionCandidate]:
     """All candidate functions for a call in search path order, including shadowed ones."""
     own = scope.shared.catalog.routines.named(name[-1])
-    for schema_id, among in _path(scope, name):
+    for schema_id, builtin_sources in _path(scope, name):
         usable = (candidate(one.row, count, names, expand=expand) for one in own if one.routine.schema_id == schema_id)
-        yield from function_candidates(name[-1], count, names, expand, among)
+        yield from function_candidates(name[-1], count, names, expand, builtin_sources)
         yield from deduplicated([one for one in usable if one is not None])
 
 
@@ -125,8 +125,8 @@ def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidat
     is_converted = any(
         ends in catalog.routines.casts or (ends[0] in ROW_OIDS and is_row_type(ends[1])) for ends in pairs
     )
-    own = scope.shared.routine(oid)
-    schema = None if own is None else catalog.schema_by_id(own.schema_id)
+    routine = scope.shared.routine(oid)
+    schema = None if routine is None else catalog.schema_by_id(routine.schema_id)
     if schema is None or is_converted or choose(actual, [found]) is found:
         return found
     name = (schema.name, found.row.proname)
@@ -138,7 +138,7 @@ def resolve(
 ) -> FunctionCandidate | Ambiguous | Missing:
     """Resolve a call to a function. If `name` is qualified, its schema must exist."""
     if scope.shared.definition.is_fixed:
-        found = _recalled(scope.shared, name, actual, names, expand=expand)
+        found = _resolve_recorded(scope.shared, name, actual, names, expand=expand)
     else:
         found = _resolve_as_in_15(scope, name, actual, names, expand=expand)
     if found is MISSING and (len(name) == 1 or name[-2] == "pg_catalog"):
@@ -165,7 +165,7 @@ def _details(names: tuple[str, ...], expand: bool) -> tuple[str, ...]:
     return names if expand else (*names, "")
 
 
-def _recalled(
+def _resolve_recorded(
     shared: Shared, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
 ) -> FunctionCandidate | Ambiguous | Missing:
     """The function that a stored call was bound to, or another overload if ALTER TABLE has changed a type."""
@@ -198,11 +198,11 @@ def _resolve_as_in_15(
     own = [] if catalog is None else catalog.routines.named(name[-1])
     if not own or scope.shared.definition.is_spelled:
         stored = pgdata.proc_by_oid(stored_name(name))
-        wanted = name[-1] if stored is None else stored.proname
-        among = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
-        built_in = resolve_function(wanted, actual, names, expand, among)
+        proc_name = name[-1] if stored is None else stored.proname
+        builtin_sources = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
+        built_in = resolve_function(proc_name, actual, names, expand, builtin_sources)
         if built_in is MISSING and stored is not None:  # ALTER TABLE has changed the type of an argument
-            return resolve_function(wanted, actual, names, expand)
+            return resolve_function(proc_name, actual, names, expand)
         if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 stored some WHEN clauses verbatim
             return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}

@@ -94,9 +94,9 @@ def names_columns(node: Any) -> bool:
 
 def _using(scope: Scope, table: Table, row: NamespaceEntry, access: Access, command: str) -> Expression:
     found = policies_for(table, access, command)
-    allowed = [_bound(scope, table, row, policy.using) for policy in found.permissive]
-    needed = [_bound(scope, table, row, policy.using) for policy in found.restrictive]
-    return _all([_any(allowed), *needed])
+    permissive = [_bind_policy(scope, table, row, policy.using) for policy in found.permissive]
+    restrictive = [_bind_policy(scope, table, row, policy.using) for policy in found.restrictive]
+    return _all([_any(permissive), *restrictive])
 
 
 def _tests(
@@ -104,15 +104,15 @@ def _tests(
 ) -> Iterator[RowTest]:
     found = policies_for(table, access, command)
     by_using = existing or command == "r"  # WITH CHECK of a FOR ALL policy does not govern reads
-    place = f'{" (USING expression)" if existing else ""} for table "{table.name}"'
+    suffix = f'{" (USING expression)" if existing else ""} for table "{table.name}"'
 
     def condition(policy: Policy) -> Expression:
-        return _bound(scope, table, row, policy.using if by_using or policy.check is None else policy.check)
+        return _bind_policy(scope, table, row, policy.using if by_using or policy.check is None else policy.check)
 
     allowed = _any([condition(policy) for policy in found.permissive])
-    yield RowTest(f"{who} row violates row-level security policy{place}", allowed)
+    yield RowTest(f"{who} row violates row-level security policy{suffix}", allowed)
     for policy in found.restrictive if found.permissive else ():
-        yield RowTest(f'{who} row violates row-level security policy "{policy.name}"{place}', condition(policy))
+        yield RowTest(f'{who} row violates row-level security policy "{policy.name}"{suffix}', condition(policy))
 
 
 def _any(conditions: list[Expression]) -> Expression:
@@ -125,23 +125,23 @@ def _all(conditions: list[Expression]) -> Expression:
     return conditions[0] if len(conditions) == 1 else BoolOp("and", tuple(conditions))
 
 
-def _bound(scope: Scope, table: Table, row: NamespaceEntry, query: View | None) -> Expression:
+def _bind_policy(scope: Scope, table: Table, row: NamespaceEntry, query: View | None) -> Expression:
     """Bind a policy's condition over a row of its table. A missing condition is true."""
     if query is None:
         return Const(True, oids.BOOL)
     select = select_of(query)
-    with scope.inside(query, source_row(select, table, row)), _once(scope, table):
+    with scope.inside(query, source_row(select, table, row)), _recursion_guard(scope, table):
         return coerce_boolean(scope, bind_in(scope, select["whereClause"], "policy"), "POLICY", None)
 
 
 @contextmanager
-def _once(scope: Scope, table: Table) -> Iterator[None]:
+def _recursion_guard(scope: Scope, table: Table) -> Iterator[None]:
     """Mark a table's policies as being bound. Raises: 42P17 if a policy reads its own table, and so would recurse."""
-    under_way = scope.shared.env.secured
-    if table.id in under_way:
+    in_progress = scope.shared.env.secured
+    if table.id in in_progress:
         raise QueryError(f'infinite recursion detected in policy for relation "{table.name}"', "42P17")
-    under_way.append(table.id)
+    in_progress.append(table.id)
     try:
         yield
     finally:
-        under_way.pop()
+        in_progress.pop()

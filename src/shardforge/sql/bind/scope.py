@@ -209,9 +209,9 @@ class Shared:
     def collate(self, column: ColumnId, collation: str) -> None:
         """Record the collation of a table column."""
         self.collations[column] = collation
-        self.meet_collation(collation)
+        self.note_collation(collation)
 
-    def meet_collation(self, collation: str) -> None:
+    def note_collation(self, collation: str) -> None:
         """Record that some value in the statement has this collation."""
         if collation and collation != self._collation:
             self.by_language = self.by_language or bool(self._collation or order_of(collation))
@@ -224,30 +224,30 @@ class Shared:
         self._row_types |= {type_oid}
         row = self.catalog.row_type(type_oid & ~1)  # an array type's oid is its element's plus 1
         for column in () if row is None else fields_of(row):
-            self.meet_collation(column.collation)
+            self.note_collation(column.collation)
             self.meet_type(column.type_oid)
 
-    def meet_routine(self, oid: int) -> None:
+    def note_routine(self, oid: int) -> None:
         """Record the collations that a user-defined function declares for its results."""
         routine = self.routine(oid)
         if routine is not None:
-            self.meet_collation(self.domain_collation(routine.result_domain))
+            self.note_collation(self.domain_collation(routine.result_domain))
             for parameter in outputs(routine):
-                self.meet_collation(self.domain_collation(parameter.domain))
+                self.note_collation(self.domain_collation(parameter.domain))
                 self.meet_type(parameter.type_oid)
             self.classifies = self.classifies or bool(self._collation)
 
-    def meet_variable(self, value: Expression) -> Expression:
+    def note_variable(self, value: Expression) -> Expression:
         """Record the collations of a routine variable. `value` is the variable or a field of it, and is returned."""
-        whole = value
-        while isinstance(whole, FieldSelect):
-            whole = whole.arg
-        if isinstance(whole, Param) and whole.type == oids.RECORD:
-            for collation in self.record_collations(whole.index):
-                self.meet_collation(collation)
-        elif isinstance(whole, Collated):
+        variable = value
+        while isinstance(variable, FieldSelect):
+            variable = variable.arg
+        if isinstance(variable, Param) and variable.type == oids.RECORD:
+            for collation in self.record_collations(variable.index):
+                self.note_collation(collation)
+        elif isinstance(variable, Collated):
             self.by_language = True
-        self.meet_type(whole.type)
+        self.meet_type(variable.type)
         return value
 
     def routine(self, oid: int) -> Routine | None:

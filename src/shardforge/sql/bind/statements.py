@@ -26,11 +26,11 @@ from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import BoundStatement, Change, Expression, RowExpr, Subquery
 from shardforge.sql.bind.walk import has
-from shardforge.sql.catalog.typenames import naming_types
+from shardforge.sql.catalog.typenames import with_type_names
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import key_type
 
-_CHANGES: Final[dict[str, Callable[[Scope, Node], Change]]] = {
+_DML_BINDERS: Final[dict[str, Callable[[Scope, Node], Change]]] = {
     "InsertStmt": bind_insert,
     "UpdateStmt": bind_update,
     "DeleteStmt": bind_delete,
@@ -41,7 +41,7 @@ _CHANGES: Final[dict[str, Callable[[Scope, Node], Change]]] = {
 def bind_change(scope: Scope, kind: str, node: Node) -> Change:
     """Bind an INSERT, UPDATE, DELETE or MERGE node."""
     with scope.shared.within(node):
-        bound = _CHANGES[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
+        bound = _DML_BINDERS[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
         return with_null_paths(scope, bound)
 
 
@@ -50,13 +50,13 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
     shared = Shared(env)
     scope = Scope(shared)
     ((kind, inner),) = node.items()
-    with naming_types(env.catalog, env.search_path):
+    with with_type_names(env.catalog, env.search_path):
         try:
             if kind == "SelectStmt":
                 query = bind_query(scope, inner)
                 has_domains = env.defines or shared.by_language or shared.has_view_domains or WITH_DOMAINS in inner
                 bound: BoundStatement = with_output_domains(scope, query) if has_domains else query
-            elif kind in _CHANGES:
+            elif kind in _DML_BINDERS:
                 bound = bind_change(scope, kind, inner)
             else:
                 raise unsupported(kind)
@@ -85,11 +85,11 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: i
     scope = Scope(shared)
     location = location_of(node)
     bound = bind_in(scope, node, "parameter")
-    made = coerce_to_target(scope, bound, target_type, -1, ASSIGNMENT, location)
-    if made is None:
+    coerced = coerce_to_target(scope, bound, target_type, -1, ASSIGNMENT, location)
+    if coerced is None:
         given, wanted = type_name(scope, bound.type), type_name(scope, target_type)
         raise needs_cast(scope, f"parameter of type {given} cannot be coerced to the expected type {wanted}", location)
-    return ordered(in_domains(shared, made, domain) if domain else made, shared)
+    return ordered(in_domains(shared, coerced, domain) if domain else coerced, shared)
 
 
 class BoundValue(NamedTuple):
@@ -112,14 +112,14 @@ def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
     """
     shared = Shared(env)
     scope = Scope(shared)
-    with naming_types(env.catalog, env.search_path):
+    with with_type_names(env.catalog, env.search_path):
         bound = bind_in(scope, node, "select")
         if scope.aggregates or scope.windows or scope.has_srf or has(bound, Subquery):
             return None
         bound = resolve_unknown(scope, bound, None)
-        texts = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
-        fields = () if texts is None else texts.of_fields(bound)
+        collations = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
+        fields = () if collations is None else collations.of_fields(bound)
         collation = Domains(scope).collation_of(bound) if shared.by_language else ""
         domains = Domains(scope, checked=True)
-        of_fields = tuple(map(domains.of, bound.args)) if isinstance(bound, RowExpr) else ()
-        return BoundValue(ordered(bound, shared), fields, collation, domains.of(bound), of_fields)
+        field_domains = tuple(map(domains.of, bound.args)) if isinstance(bound, RowExpr) else ()
+        return BoundValue(ordered(bound, shared), fields, collation, domains.of(bound), field_domains)

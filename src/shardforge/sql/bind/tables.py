@@ -95,9 +95,9 @@ def open_row(scope: Scope, table: Table, alias: str, ids: Mapping[int, ColumnId]
     """
     row = open_stored(scope, table, alias, ids)
     if not scope.shared.env.keep_conversions:
-        for column, own in zip(stored_columns(table), row.columns, strict=True):
+        for column, range_column in zip(stored_columns(table), row.columns, strict=True):
             if column.virtual:
-                own.expression = _generated(scope.shared, table, column, ids)
+                range_column.expression = _generated(scope.shared, table, column, ids)
     return row
 
 
@@ -119,7 +119,7 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
     """Bind a stored expression over the columns of a row."""
     scope = Scope(shared)
     row = (open_row if clause == "check" else open_stored)(scope, table, table.name, ids)
-    scope.namespace.append(_as_known_to(text, row, table, shared))
+    scope.namespace.append(_row_for_expression(text, row, table, shared))
     shared.silent += 1
     try:
         with shared.env.needs.none():
@@ -129,15 +129,15 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
         shared.silent -= 1
 
 
-def _as_known_to(expression: str | Node, row: NamespaceEntry, table: Table, shared: Shared) -> NamespaceEntry:
+def _row_for_expression(expression: str | Node, row: NamespaceEntry, table: Table, shared: Shared) -> NamespaceEntry:
     """A table's row as a stored expression sees it. In an inherited CHECK, the whole row has the parent's type."""
     if not isinstance(expression, str) or not has_whole_row(expression):
         return row
     owner = origin_of_check(shared.catalog, table, expression)
     if owner is table:
         return NamespaceEntry(STORED_ROW, row.columns, row.item)
-    own = {column.name: column for column in row.columns}
-    columns = [own[column.name] for column in stored_columns(owner) if column.name in own]
+    by_name = {column.name: column for column in row.columns}
+    columns = [by_name[column.name] for column in stored_columns(owner) if column.name in by_name]
     return NamespaceEntry(STORED_ROW, columns, row.item, row_type=owner.type_oid)
 
 
@@ -152,12 +152,12 @@ def bind_stored_condition(
 def assign(scope: Scope, column: Column, expression: Expression, location: int | None) -> Expression:
     """Coerce `expression` to the type of `column` with an assignment cast. Raises: 42804."""
     scope.shared.describe(expression, column.domain)
-    made = coerce_to_target(scope, expression, column.type_oid, column.typmod, ASSIGNMENT, location)
-    if made is None:
-        wanted, given = type_name(scope, column.type_oid), type_name(scope, expression.type)
-        message = f'column "{column.name}" is of type {wanted} but expression is of type {given}'
+    coerced = coerce_to_target(scope, expression, column.type_oid, column.typmod, ASSIGNMENT, location)
+    if coerced is None:
+        expected, given = type_name(scope, column.type_oid), type_name(scope, expression.type)
+        message = f'column "{column.name}" is of type {expected} but expression is of type {given}'
         raise needs_cast(scope, message, location)
-    return made
+    return coerced
 
 
 def _generated(shared: Shared, table: Table, column: Column, ids: Mapping[int, ColumnId]) -> Expression:
@@ -200,12 +200,12 @@ def identity_of(catalog: CatalogSnapshot, table: Table, column: Column) -> tuple
         return (table, column) if column.identity else None
     # `table` might be a copy adapted for a view or by `with_identities`.
     stored = catalog.table_by_id(table.id) or table
-    own = next((own for own in stored.columns if own.id == column.id), column)
-    if own.identity:
-        return table, own
-    above = catalog.table_by_id(table.bound.parent)
-    assert above is not None, "a partition's table exists while it does"
-    return next((identity_of(catalog, above, one) for one in above.columns if one.name == own.name), None)
+    stored_column = next((stored_column for stored_column in stored.columns if stored_column.id == column.id), column)
+    if stored_column.identity:
+        return table, stored_column
+    parent = catalog.table_by_id(table.bound.parent)
+    assert parent is not None, "a partition's table exists while it does"
+    return next((identity_of(catalog, parent, one) for one in parent.columns if one.name == stored_column.name), None)
 
 
 def with_identities(catalog: CatalogSnapshot, table: Table) -> Table:
@@ -242,13 +242,13 @@ def _bind_default(shared: Shared, expression: str | Node, column: Column) -> Exp
         node = stored_expression(expression) if isinstance(expression, str) else expression
         bound = bind_in(scope, node, "default")
         with shared.within(*node.values()):
-            made = coerce_to_target(scope, bound, column.type_oid, column.typmod, ASSIGNMENT)
+            coerced = coerce_to_target(scope, bound, column.type_oid, column.typmod, ASSIGNMENT)
     finally:
         shared.silent -= stored
-    if made is None:
+    if coerced is None:
         wanted, given = type_name(scope, column.type_oid), type_name(scope, bound.type)
         raise needs_cast(scope, f'column "{column.name}" is of type {wanted} but default expression is of type {given}')
-    return made
+    return coerced
 
 
 def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
@@ -263,13 +263,13 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
 def _bind_assigned(scope: Scope, node: Node) -> Expression:
     """Bind the node that `definitions.assigned` creates."""
     value = bind(scope, node["arg"])
-    made = coerce_to_target(scope, value, node["type"], node["typmod"], ASSIGNMENT)
-    if made is None:
+    coerced = coerce_to_target(scope, value, node["type"], node["typmod"], ASSIGNMENT)
+    if coerced is None:
         raise cannot_cast(scope, value.type, node["type"])
     if not node["collation"]:
-        return made
+        return coerced
     scope.shared.by_language = True
-    return Collated(made, node["collation"], made.type, made.typmod)
+    return Collated(coerced, node["collation"], coerced.type, coerced.typmod)
 
 
 @binds("NextValueExpr")
@@ -336,7 +336,7 @@ def bind_table_expression(
     shared = Shared(env)
     ids = {column.id: ColumnId(column.id) for column in table.columns}
     scope = Scope(shared)
-    scope.namespace.append(_as_known_to(expression, open_row(scope, table, table.name, ids), table, shared))
+    scope.namespace.append(_row_for_expression(expression, open_row(scope, table, table.name, ids), table, shared))
     stored = isinstance(expression, str)
     shared.silent += stored
     node = stored_expression(expression) if isinstance(expression, str) else expression
@@ -349,8 +349,8 @@ def collation_of_stored(text: str, table: Table, env: BindEnvironment) -> str:
     """The collation of a stored expression's result; "" if it is indeterminate or equivalent to the default."""
     shared = Shared(env)
     bound = bind_stored(shared, text, table, {column.id: ColumnId(column.id) for column in table.columns}, "index")
-    texts = derivation(bound, shared)
-    return "" if texts is None or not collatable(bound.type) else texts.of_arguments([bound])
+    collations = derivation(bound, shared)
+    return "" if collations is None or not collatable(bound.type) else collations.of_arguments([bound])
 
 
 def bind_default(expression: str | Node, column: Column, env: BindEnvironment) -> Expression:

@@ -60,7 +60,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
     if oid in DOMAIN_OIDS:
         if node.get("typmods"):
             raise shared.error(f'type modifier is not allowed for type "{name}"', "42601", location)
-        return type_below_domain(shared.catalog, oid, name, array=bool(node.get("arrayBounds")))
+        return domain_base_type(shared.catalog, oid, name, array=bool(node.get("arrayBounds")))
     typmod = _typmod(shared, oid, name, node.get("typmods", []), location)
     if node.get("arrayBounds"):
         found = find_type(oid)
@@ -77,7 +77,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
 def array_type(catalog: CatalogSnapshot, element: WrittenType) -> WrittenType:
     """The array type of `element`. An array is its own array type. Raises: 42704, 0A000."""
     if element.domain:
-        return type_below_domain(catalog, element.domain & ~1, "", array=True)
+        return domain_base_type(catalog, element.domain & ~1, "", array=True)
     if is_array(element.oid):
         return element
     found = find_type(element.oid)
@@ -88,13 +88,13 @@ def array_type(catalog: CatalogSnapshot, element: WrittenType) -> WrittenType:
     return WrittenType(found.array, element.typmod)
 
 
-def type_below_domain(catalog: CatalogSnapshot | None, oid: int, name: str, *, array: bool) -> WrittenType:
+def domain_base_type(catalog: CatalogSnapshot | None, oid: int, name: str, *, array: bool) -> WrittenType:
     """The base type of a domain, or the array of that type. Raises: 0A000 for arrays of domains over arrays."""
     domain = None if catalog is None else catalog.domain_by_id(oid)
-    below, typmod = (int(name.rpartition("_")[2]), -1) if domain is None else (domain.type_oid, domain.typmod)
+    base, typmod = (int(name.rpartition("_")[2]), -1) if domain is None else (domain.type_oid, domain.typmod)
     if not array and oid % 2 == 0:
-        return WrittenType(below, typmod, oid)
-    found = None if is_array(below) else array_of(type_by_oid(below))
+        return WrittenType(base, typmod, oid)
+    found = None if is_array(base) else array_of(type_by_oid(base))
     if found is None:
         raise unsupported("an array of a domain over an array")
     return WrittenType(found.oid, typmod, oid | 1)

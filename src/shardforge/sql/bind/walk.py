@@ -40,13 +40,13 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
 
 def nodes(value: Any) -> Iterator[Any]:
     """Every node under `value` in preorder, including `value`. Catalog descriptors are not traversed."""
-    keeps = isinstance(value, CachesNodes)
-    if keeps and (below := getattr(value, "below", None)) is not None:
+    is_cacheable = isinstance(value, CachesNodes)
+    if is_cacheable and (below := getattr(value, "below", None)) is not None:
         yield_point()
         return chain((value,), below)
     found: list[Any] = []
     _collect((value,), found)
-    if keeps and len(found) <= _KEPT_MAX:
+    if is_cacheable and len(found) <= _KEPT_MAX:
         value.below = found[1:]
     return chain.from_iterable(parts(found))  # the caller's loop can be long too, so `parts` adds yield points to it
 
@@ -94,7 +94,7 @@ _KEPT_MAX = 256
 """Maximum number of descendants that a node caches. Without a limit, memory would be quadratic in the tree's depth."""
 _WITHOUT_FACTS = _LEAVES | {tree.Const, tree.Param}
 _NO_FACTS: tuple[frozenset[ColumnId], bool] = (frozenset(), False)
-_ASKED_MAX = 16
+_CACHED_LIST_MAX = 16
 """Maximum length of a list for which `references` uses each item's cached result.
 
 A longer list is walked as a whole, because a walk has yield points.
@@ -105,7 +105,7 @@ def references(value: Any) -> set[ColumnId]:
     """The columns that expressions under `value` reference, including inside subqueries."""
     if type(value) is tree.ColumnRef:
         return {value.column}
-    if not isinstance(value, _SEQUENCES) or len(value) > _ASKED_MAX:
+    if not isinstance(value, _SEQUENCES) or len(value) > _CACHED_LIST_MAX:
         return set(_facts(value)[0])
     found: set[ColumnId] = set()
     for item in value:
@@ -120,8 +120,8 @@ def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
     """
     if value is None or type(value) in _WITHOUT_FACTS:
         return _NO_FACTS
-    keeps = isinstance(value, CachesFacts)
-    facts: tuple[frozenset[ColumnId], bool] | None = getattr(value, "facts", None) if keeps else None
+    is_cacheable = isinstance(value, CachesFacts)
+    facts: tuple[frozenset[ColumnId], bool] | None = getattr(value, "facts", None) if is_cacheable else None
     if facts is None:
         columns, volatile = set(), False
         for node in nodes(value):
@@ -130,7 +130,7 @@ def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
             elif type(node) is tree.Call and (node.volatile == "v" or node.retset):
                 volatile = True
         facts = frozenset(columns), volatile
-        if keeps:
+        if is_cacheable:
             value.facts = facts
     return facts
 
@@ -208,7 +208,7 @@ def transformed[T](value: T, change: Callable[[Any], Any]) -> T:
     kind: Any = type(value)
     if kind is tuple:
         before: Any = value
-        items = tuple([transformed(item, change) for some in parts(before) for item in some])
+        items = tuple([transformed(item, change) for chunk in parts(before) for item in chunk])
         return cast("T", items) if any(map(is_not, items, before)) else value
     names = branches(kind)
     if names is None:

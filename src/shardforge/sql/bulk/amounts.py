@@ -47,8 +47,8 @@ async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: 
     else:
         while True:  # a shard reports its whole range, so retry all of them after a split or a merge
             shards = by_shard(coordinator, spans)
-            answers = await ask_all([(shard, AskTally(accounts)) for shard in shards])
-            found = [answer.tally for answer in answers if answer is not None]
+            responses = await ask_all([(shard, AskTally(accounts)) for shard in shards])
+            found = [answer.tally for answer in responses if answer is not None]
             if len(found) == len(shards):
                 break
     sizes = [0] * len(accounts)
@@ -65,13 +65,13 @@ async def amount_in(
     If `enough` is not 0, counting may stop once that many rows have been found.
     """
     owned = b"" if space is None else space.owner_filter()
-    found, owns = Amount(0, 0, 0), None if space is None else space.owner()
+    total, owns = Amount(0, 0, 0), None if space is None else space.owner()
     if coordinator.stale is not None:
         replicas = _parts(coordinator.stale.router, spans)
         for replica, parts in replicas.items():
             call = Measure(parts, owned, sum(map(len, replicas.values())), enough)
-            found = found.plus(await run_preemptible(stored_amount, checked(replica, INFINITY).engine, call, owns))
-        return found
+            total = total.plus(await run_preemptible(stored_amount, checked(replica, INFINITY).engine, call, owns))
+        return total
     while spans:
         shards = by_shard(coordinator, spans)
         count = sum(map(len, shards.values()))
@@ -82,13 +82,13 @@ async def amount_in(
             if reader is None or not reader.is_current():
                 calls.append((shard, call))
                 continue
-            found = found.plus(await run_preemptible(stored_amount, reader.engine, call, owns))
-            if 0 < enough <= found.rows:
-                return found
+            total = total.plus(await run_preemptible(stored_amount, reader.engine, call, owns))
+            if 0 < enough <= total.rows:
+                return total
         spans = []
-        for (shard, _), answer in zip(calls, await ask_all(calls), strict=True):
-            if answer is None:
+        for (shard, _), response in zip(calls, await ask_all(calls), strict=True):
+            if response is None:
                 spans += shards[shard]
             else:
-                found = found.plus(answer.amount)
-    return found
+                total = total.plus(response.amount)
+    return total

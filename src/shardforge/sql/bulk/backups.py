@@ -55,20 +55,20 @@ class Restoring:
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """Write the page's rows as versions at `timestamp`, starting a new file at each key in `boundaries`."""
         rows, suffix = self._rows, mvcc.version_key(b"", timestamp)[1:]
-        made = []
+        files = []
         for start, end in pairwise(sorted({0, len(rows), *(bisect_left(rows, (edge,)) for edge in boundaries)})):
             self._files += 1
             path = self._folder / f"restored.{self._files}"
-            some = rows[start:end]
-            versions, values = [b"v" + key + suffix for key, _ in some], map(_value, some)
+            file_rows = rows[start:end]
+            versions, values = [b"v" + key + suffix for key, _ in file_rows], map(_value, file_rows)
             if self._plain:
                 path.write_bytes(plain_pairs(versions, values))
             else:
                 writer = TableWriter(path)
                 writer.add(versions, values)
                 writer.finish()
-            made.append(MadeFile(str(path), some[0][0], some[-1][0]))
-        return made
+            files.append(MadeFile(str(path), file_rows[0][0], file_rows[-1][0]))
+        return files
 
     def close(self) -> None:
         """Discard the current page."""

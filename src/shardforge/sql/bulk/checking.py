@@ -61,13 +61,13 @@ def _test_of(request: CheckRequest) -> Callable[[Mapping[int, Column]], Iterator
     if request.refers is not None:
         return lambda block: _dangling(request, block)
     if request.not_null:
-        return lambda block: _with_nulls(request, block)
+        return lambda block: _null_suspects(request, block)
     from shardforge.sql.bulk.evaluation import Evaluator  # imports the executor, which is slow to load
 
     return Evaluator(request.formula, request.settings).broken
 
 
-def _with_nulls(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
+def _null_suspects(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
     [(attnum, column)] = block.items()
     if column.nulls is not None and column.nulls.any():
         yield from portions({attnum: column.taken(np.flatnonzero(column.nulls)[:1])}, request.formula.columns)
@@ -82,12 +82,12 @@ def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[li
     assert refers is not None, "the constraint is a foreign key"
     firsts, _ = distinct(list(block.values()))
     nulls = np.array([no_rows(len(firsts)) if c.nulls is None else c.nulls[firsts] for c in block.values()])
-    cleared: Mask = nulls.sum(axis=0) >= (len(block) if refers.key.match_full else 1)
+    is_valid: Mask = nulls.sum(axis=0) >= (len(block) if refers.key.match_full else 1)
     complete = np.flatnonzero(~nulls.any(axis=0))
     if refers.copies and len(complete):
         pairs = zip(refers.key.columns, refers.key.target_columns, strict=True)
-        sought = {theirs: Column(block[own].taken(firsts[complete]).values) for own, theirs in pairs}
+        sought = {target_id: Column(block[column_id].taken(firsts[complete]).values) for column_id, target_id in pairs}
         keys = EntryMaker(refers.target, refers.index).keys(sought, len(complete))[0]
         space = IndexSpace(refers.target, refers.index)
-        cleared[complete] = present(keys, refers.copies, space, request.timestamp, refers.rows)
-    return portions({at: column.taken(firsts[~cleared]) for at, column in block.items()}, request.formula.columns)
+        is_valid[complete] = present(keys, refers.copies, space, request.timestamp, refers.rows)
+    return portions({at: column.taken(firsts[~is_valid]) for at, column in block.items()}, request.formula.columns)

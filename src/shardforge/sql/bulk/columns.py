@@ -49,30 +49,30 @@ class Columns:
     def gather(self) -> Gathered:
         """Continue reading until a file is full or the rows end."""
         added: list[pa.RecordBatch] = []
-        kept: list[pa.RecordBatch] = []
+        unchanged: list[pa.RecordBatch] = []
         done = True
         for stored in self._stored:
             self._newest = max(self._newest, stored.newest)
             if not len(stored.keys):
                 continue
             try:
-                self._take(stored, added, kept)
+                self._take(stored, added, unchanged)
             except OutOfRangeError as error:
                 return Gathered(unfit=error.column)
             rows, size = sum(map(len, added)), sum(batch.nbytes for batch in added)
-            if rows >= FILE_ROWS or size >= FILE_BYTES or sum(map(len, kept)) >= KEPT_ROWS:
+            if rows >= FILE_ROWS or size >= FILE_BYTES or sum(map(len, unchanged)) >= KEPT_ROWS:
                 done = False
                 break
-        return Gathered(self._written(added), self._written(kept), self._newest, done)
+        return Gathered(self._written(added), self._written(unchanged), self._newest, done)
 
     def _take(self, stored: Seen, added: list[pa.RecordBatch], kept: list[pa.RecordBatch]) -> None:
-        prints, rows = fingerprints(stored.keys, stored.timestamps), stored.rows
+        hashes, rows = fingerprints(stored.keys, stored.timestamps), stored.rows
         is_new = stored.timestamps > np.uint64(self._request.since)
         if not is_new.all():
-            kept.append(pa.record_batch([pa.array(prints[~is_new])], [FINGERPRINT]))
-            prints, rows = prints[is_new], rows.taken(np.flatnonzero(is_new))
-        if len(prints):
-            added.append(pa.record_batch([*self._reader.read(rows), pa.array(prints)], self._names))
+            kept.append(pa.record_batch([pa.array(hashes[~is_new])], [FINGERPRINT]))
+            hashes, rows = hashes[is_new], rows.taken(np.flatnonzero(is_new))
+        if len(hashes):
+            added.append(pa.record_batch([*self._reader.read(rows), pa.array(hashes)], self._names))
 
     def _written(self, batches: list[pa.RecordBatch]) -> str:
         if not batches:
@@ -91,19 +91,19 @@ class Columns:
 
 def fingerprints(keys: pa.Array, timestamps: Words) -> Words:
     """Hash each key together with its timestamp. A hash does not depend on the other keys in the batch."""
-    found = _mixed(timestamps.copy())
+    hashes = _mixed(timestamps.copy())
     matrix = matrix_of(keys)
     if matrix is not None:
-        return _hashed(found, matrix)
+        return _hashed(hashes, matrix)
     _, offsets, data = keys.buffers()
     starts = np.frombuffer(offsets, np.int32)[keys.offset : keys.offset + len(keys) + 1]
-    lengths, letters = np.diff(starts), np.frombuffer(data, np.uint8)
+    lengths, key_bytes = np.diff(starts), np.frombuffer(data, np.uint8)
     for length in np.unique(lengths).tolist():
-        places = np.flatnonzero(lengths == length)
-        found[places] = _hashed(
-            found[places], np.lib.stride_tricks.sliding_window_view(letters, length)[starts[places]]
+        positions = np.flatnonzero(lengths == length)
+        hashes[positions] = _hashed(
+            hashes[positions], np.lib.stride_tricks.sliding_window_view(key_bytes, length)[starts[positions]]
         )
-    return found
+    return hashes
 
 
 def _hashed(seeds: Words, keys: npt.NDArray[np.uint8]) -> Words:

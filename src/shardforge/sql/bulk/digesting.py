@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from shardforge.sql.bulk.messages import DigestRequest
-from shardforge.storage.digest import Summary, summary_of_copy
+from shardforge.storage.digest import Summary, summarize_checkpoint
 
 
 class Digesting:
@@ -16,7 +16,7 @@ class Digesting:
 
     def digest(self) -> Summary:
         """Return the checkpoint's digest. Raises StorageError."""
-        return summary_of_copy(self._path)
+        return summarize_checkpoint(self._path)
 
     def close(self) -> None:
         """Do nothing: the checkpoint is open only during `digest`."""

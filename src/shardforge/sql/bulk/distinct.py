@@ -36,9 +36,9 @@ def distinct(columns: Sequence[Column]) -> tuple[Places, Places]:
     """
     parts = [_comparable(column.values) for column in columns]
     parts += [_comparable(column.nulls) for column in columns if column.nulls is not None]
-    codes = _numbered(parts[0])
+    codes = _dictionary_codes(parts[0])
     for part in parts[1:]:
-        codes = _numbered(pa.array(codes * len(codes) + _numbered(part)))
+        codes = _dictionary_codes(pa.array(codes * len(codes) + _dictionary_codes(part)))
     return np.flatnonzero(np.diff(np.maximum.accumulate(codes), prepend=-1)), codes
 
 
@@ -50,7 +50,7 @@ def _comparable(values: Any) -> pa.Array:
     return pa.array(values.view(f"u{values.itemsize}"))
 
 
-def _numbered(values: pa.Array) -> Places:
+def _dictionary_codes(values: pa.Array) -> Places:
     """Return a code for each value. Codes are assigned in order of first occurrence."""
     codes: Places = values.dictionary_encode().indices.to_numpy().astype(np.int64)
     return codes

@@ -22,7 +22,7 @@ from shardforge.sql.types.json.long_trees import json_key_order
 from shardforge.storage.rows.rowblocks import binary
 from shardforge.storage.rows.valuecodec import LARGE_JSON
 
-_ODD_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
+_UNSAFE_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
 """Escapes for NUL and for surrogates. Python's parser accepts NUL and lone surrogates, which a text cannot contain."""
 _KEYS_MAX: Final = 64
 """The key order of larger objects is not cached."""
@@ -37,12 +37,12 @@ def _order_of(keys: tuple[str, ...]) -> tuple[str, ...] | None:
     return None if ordered == keys else ordered
 
 
-_known_order: Final = lru_cache(maxsize=1 << 12)(_order_of)
+_cached_order: Final = lru_cache(maxsize=1 << 12)(_order_of)
 
 
 def _ordered(members: dict[str, Any]) -> dict[str, Any]:
     keys = tuple(members)
-    order = _known_order(keys) if len(keys) <= _KEYS_MAX else _order_of(keys)
+    order = _cached_order(keys) if len(keys) <= _KEYS_MAX else _order_of(keys)
     return members if order is None else {key: members[key] for key in order}
 
 
@@ -66,7 +66,7 @@ def stored_documents(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
     """
     coded = pc.utf8_trim(texts, _BLANKS).dictionary_encode(null_encoding="encode")
     known = coded.dictionary
-    odd = pc.or_(pc.match_substring_regex(known, _ODD_ESCAPE), pc.greater(pc.binary_length(known), LARGE_JSON))
+    odd = pc.or_(pc.match_substring_regex(known, _UNSAFE_ESCAPE), pc.greater(pc.binary_length(known), LARGE_JSON))
     stored = binary([b"" if text is None else _stored(text) for text in pc.if_else(odd, None, known).to_pylist()])
     found = stored.take(coded.indices)
     return found, pc.and_(pc.equal(pc.binary_length(found), 0), texts.is_valid())

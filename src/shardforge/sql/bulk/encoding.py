@@ -61,7 +61,7 @@ class Encode:
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """Write all buffered rows and entries as files."""
-        return [file for kept in self._kept for file in kept.write(timestamp, boundaries)]
+        return [file for runs in self._kept for file in runs.write(timestamp, boundaries)]
 
     def _portions(self, block: Mapping[int, Column], count: int, keep: bool) -> list[Portion]:
         keys, rows = self._rows.keys(block, count)[0], self._writer.rows(block, count)
@@ -69,23 +69,23 @@ class Encode:
             self._kept[0].add(keys, rows)
         unique: list[_Placing] = []
         others: list[_Placing] = []
-        for maker, kept in zip(self._makers, self._kept[1:], strict=True):
-            found, of_rows, mask = _entries(maker, block, count)
-            if keep and len(found):
-                kept.add(found, keys.take(pa.array(of_rows)))
-            for some, wanted in ((unique, mask), (others, ~mask)):
-                if wanted.any():
-                    some.append((found.filter(pa.array(wanted)), of_rows[wanted]))
-        if sum(kept.size for kept in self._kept) >= RUN_BYTES:
-            for kept in self._kept:
-                kept.put_aside()
-        first, second = _Placed(unique), _Placed(others)
+        for maker, runs in zip(self._makers, self._kept[1:], strict=True):
+            entry_keys, row_numbers, mask = _entries(maker, block, count)
+            if keep and len(entry_keys):
+                runs.add(entry_keys, keys.take(pa.array(row_numbers)))
+            for group, selected in ((unique, mask), (others, ~mask)):
+                if selected.any():
+                    group.append((entry_keys.filter(pa.array(selected)), row_numbers[selected]))
+        if sum(runs.size for runs in self._kept) >= RUN_BYTES:
+            for runs in self._kept:
+                runs.put_aside()
+        unique_entries, other_entries = _Placed(unique), _Placed(others)
         return [
             Portion(
                 keys[start : start + PORTION_ROWS].to_pylist(),
                 rows[start : start + PORTION_ROWS].to_pylist(),
-                first.of(start, start + PORTION_ROWS),
-                second.of(start, start + PORTION_ROWS),
+                unique_entries.of(start, start + PORTION_ROWS),
+                other_entries.of(start, start + PORTION_ROWS),
             )
             for start in range(0, count, PORTION_ROWS)
         ]
@@ -101,10 +101,10 @@ _Placing = tuple[pa.Array, npt.NDArray[np.int64]]
 class _Placed:
     """The entries of several indexes, sorted by row number."""
 
-    def __init__(self, found: Sequence[_Placing]) -> None:
-        self._rows = np.concatenate([rows for _, rows in found]) if found else np.empty(0, np.int64)
-        self._keys = pa.concat_arrays([keys for keys, _ in found]) if found else pa.array([], pa.binary())
-        if len(found) > 1:
+    def __init__(self, entries: Sequence[_Placing]) -> None:
+        self._rows = np.concatenate([rows for _, rows in entries]) if entries else np.empty(0, np.int64)
+        self._keys = pa.concat_arrays([keys for keys, _ in entries]) if entries else pa.array([], pa.binary())
+        if len(entries) > 1:
             order = np.argsort(self._rows, kind="stable")
             self._rows, self._keys = self._rows[order], self._keys.take(pa.array(order))
 

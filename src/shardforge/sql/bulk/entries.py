@@ -30,14 +30,14 @@ from shardforge.sql.types.collation.values import key_type, value_key
 from shardforge.storage.rows.rowblocks import Column, Mask, column_with, of_matrix
 from shardforge.storage.rows.valuecodec import fixed, variable
 
-_WORDS: Final = ("int2", "int4", "int8", "oid", "date", "time", "timestamp")
+_INT64_KINDS: Final = ("int2", "int4", "int8", "oid", "date", "time", "timestamp")
 _TEXTS: Final = ("text", "bpchar")
 _TOP_BIT: Final = np.uint64(1 << 63)
 _ALL_BITS: Final = np.uint64((1 << 64) - 1)
-_SPREAD: Final = 0x9E37_79B1
+_HASH_MULTIPLIER: Final = 0x9E37_79B1
 """The same hash multiplier as in `keys`. It must never change, because it determines key placement."""
 
-_pack_place = struct.Struct(">II").pack
+_pack_index_id = struct.Struct(">II").pack
 Part = Any
 """A byte matrix with one row per key, an Arrow binary array, or constant bytes shared by all keys."""
 
@@ -72,7 +72,7 @@ class KeyPart(NamedTuple):
     order: str = ""
 
 
-_COMPUTED: Final = 1 << 20
+_FIRST_COMPUTED_ID: Final = 1 << 20
 """The first pseudo column id.
 
 The values of an index expression, or a column's sort keys, are added to a block under this id plus the column's
@@ -85,13 +85,13 @@ def parts_of(table: Table, index: Index) -> list[KeyPart]:
     """Return the key components of an index."""
     return [
         KeyPart(
-            part.column_id if part.expression is None and not part.sort_keys else _COMPUTED + place,
+            part.column_id if part.expression is None and not part.sort_keys else _FIRST_COMPUTED_ID + position,
             key_type(encoded_type(table, part)) if part.sort_keys else encoded_type(table, part),
             part.descending,
             part.nulls_first,
             part.recorded_order,
         )
-        for place, part in enumerate(index.columns)
+        for position, part in enumerate(index.columns)
     ]
 
 
@@ -124,25 +124,25 @@ def _encoded(block: Mapping[int, Column], part: KeyPart) -> Part:
     attnum, oid, descending, nulls_first, order = part
     column = block[attnum]
     kind, values = kind_of(oid), column.values
-    found: Part
-    if kind in _WORDS:
+    encoded: Part
+    if kind in _INT64_KINDS:
         words = values.astype(np.int64).view(np.uint64) ^ _TOP_BIT
-        found = np.empty(len(words), [("mark", "u1"), ("word", ">u8")])
-        found["mark"], found["word"] = 2, words ^ _ALL_BITS if descending else words
-        found = found.view(np.uint8).reshape(len(words), 9)
+        encoded = np.empty(len(words), [("mark", "u1"), ("word", ">u8")])
+        encoded["mark"], encoded["word"] = 2, words ^ _ALL_BITS if descending else words
+        encoded = encoded.view(np.uint8).reshape(len(words), 9)
     elif kind in _TEXTS and not descending:  # texts contain no zero byte, which would need escaping
         if kind == "bpchar":
             values = pc.utf8_rtrim(values.cast(pa.string()), " ").cast(pa.binary())
         if order:
             values = pc.replace_substring(column_keys(values, order), b"\0", b"\0\xff")
-        found = pc.binary_join_element_wise(b"\x02", values, b"\0\0", b"")
+        encoded = pc.binary_join_element_wise(b"\x02", values, b"\0\0", b"")
     else:
         keyed, oid = _keyed_values(block, part)
         encode = keys.key_encoder([(oid, descending, nulls_first)])
         return pa.array([encode((value,)) for value in keyed], pa.binary())
     if column.nulls is None:
-        return found
-    return pc.if_else(pa.array(column.nulls), b"\x01" if nulls_first else b"\x03", _array(found))
+        return encoded
+    return pc.if_else(pa.array(column.nulls), b"\x01" if nulls_first else b"\x03", _array(encoded))
 
 
 def _array(part: Part) -> pa.Array:
@@ -154,17 +154,17 @@ def _joined(parts: Sequence[Part], count: int) -> pa.Array:
     merged: list[pa.Array] = []
     for is_varying, group in groupby(parts, lambda part: isinstance(part, pa.Array)):
         found = list(group)
-        merged += found if is_varying else [_array(_side_by_side(found, count))]
+        merged += found if is_varying else [_array(_concat_fixed_width(found, count))]
     return merged[0] if len(merged) == 1 else pc.binary_join_element_wise(*merged, b"")
 
 
-def _side_by_side(parts: Sequence[Part], count: int) -> Part:
+def _concat_fixed_width(parts: Sequence[Part], count: int) -> Part:
     """Concatenate fixed-width parts into one byte matrix."""
     ends = np.cumsum([len(part) if isinstance(part, bytes) else part.shape[1] for part in parts]).tolist()
-    whole = np.empty((count, ends[-1]), np.uint8)
+    matrix = np.empty((count, ends[-1]), np.uint8)
     for part, start, end in zip(parts, [0, *ends], ends, strict=False):
-        whole[:, start:end] = np.frombuffer(part, np.uint8) if isinstance(part, bytes) else part
-    return whole
+        matrix[:, start:end] = np.frombuffer(part, np.uint8) if isinstance(part, bytes) else part
+    return matrix
 
 
 class EntryMaker:
@@ -176,7 +176,7 @@ class EntryMaker:
         self._index = index
         self._ids = [part.column_id for part in index.columns]
         self._own, self._primary = parts_of(table, index), parts_of(table, table.indexes[0])
-        self._place = _pack_place(table.storage_id or table.id, index.number)
+        self._place = _pack_index_id(table.storage_id or table.id, index.number)
         self._shard = list(map(KeyPart, space.shard_key, shard_key_types(table, space.shard_key)))
 
     def keys(
@@ -187,18 +187,18 @@ class EntryMaker:
         `computed` holds the values of the index's expressions, by column position.
         """
         index = self._index
-        for place, (part, own) in enumerate(zip(index.columns, self._own, strict=True)):
-            if own.attnum >= _COMPUTED:
-                values, codes = indexed_values(self._table, part, block, computed.get(place))
-                block = {**block, own.attnum: column_with(own.oid, values).taken(codes)}
+        for position, (part, key_part) in enumerate(zip(index.columns, self._own, strict=True)):
+            if key_part.attnum >= _FIRST_COMPUTED_ID:
+                values, codes = indexed_values(self._table, part, block, computed.get(position))
+                block = {**block, key_part.attnum: column_with(key_part.oid, values).taken(codes)}
         if not (index.unique or index.primary):
             return self._keys(block, count, with_primary=True), np.zeros(count, np.bool_)
         nulls = [column.nulls for column in (block[part.attnum] for part in self._own) if column.nulls is not None]
         if not nulls or index.nulls_not_distinct:
             return self._keys(block, count, with_primary=False), None
         some_null = np.logical_or.reduce(nulls)
-        alone, plural = (self._keys(block, count, with_primary=with_primary) for with_primary in (False, True))
-        return pc.if_else(pa.array(some_null), plural, alone), ~some_null
+        unique_keys, plural = (self._keys(block, count, with_primary=with_primary) for with_primary in (False, True))
+        return pc.if_else(pa.array(some_null), plural, unique_keys), ~some_null
 
     def entries(
         self, block: Mapping[int, Column], row_keys: pa.Array, computed: Mapping[int, Coded] = NOTHING_COMPUTED
@@ -209,24 +209,24 @@ class EntryMaker:
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
         if any(part.grouped for part in self._index.columns):
-            return self._one_by_one(block, with_primary=with_primary)
-        placing = self._own
-        columns = placing + self._primary if with_primary else placing
-        kind, place = self._space.kind, self._place
+            return self._keys_row_by_row(block, with_primary=with_primary)
+        key_parts = self._own
+        columns = key_parts + self._primary if with_primary else key_parts
+        kind, index_id = self._space.kind, self._place
         if kind == "colocated":
             canonical, hashes = _hashed(block, self._shard, count)
             leading = set(self._space.shard_key)
-            head: list[Part] = [b"g", _bytes_of(hashes), canonical, place]
+            head: list[Part] = [b"g", _bytes_of(hashes), canonical, index_id]
             # A non-unique entry keeps all columns of its primary key suffix, as in `IndexSpace`.
-            columns = [c for at, c in enumerate(columns) if at >= len(placing) or self._ids[at] not in leading]
+            columns = [c for at, c in enumerate(columns) if at >= len(key_parts) or self._ids[at] not in leading]
         elif kind == "range":
-            head = [b"r" + place]
+            head = [b"r" + index_id]
         else:
-            _, hashes = _hashed(block, placing, count)
-            head = [b"h", _bytes_of(hashes >> np.uint16(10)), place]
+            _, hashes = _hashed(block, key_parts, count)
+            head = [b"h", _bytes_of(hashes >> np.uint16(10)), index_id]
         return _joined([*head, *(_encoded(block, column) for column in columns)], count)
 
-    def _one_by_one(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
+    def _keys_row_by_row(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
         """Use the index's row-at-a-time encoder, because networks and ranges are encoded individually anyway."""
         space = self._space
         parts = self._own + self._primary if with_primary else self._own
@@ -257,5 +257,5 @@ def _hashed(
         rows = zip(*values, strict=True)
         found = list(map(keys.hash_input(oids), rows))
         canonical = pa.array(found, pa.binary())
-    spread = np.fromiter(map(crc32, found), np.uint64, count) * np.uint64(_SPREAD) & np.uint64(0xFFFF_FFFF)
+    spread = np.fromiter(map(crc32, found), np.uint64, count) * np.uint64(_HASH_MULTIPLIER) & np.uint64(0xFFFF_FFFF)
     return canonical, (spread >> np.uint64(16)).astype(np.uint16)

@@ -19,7 +19,7 @@ import numpy as np
 from shardforge.sql.bind import tree
 from shardforge.sql.bulk.distinct import Coded, Places, distinct
 from shardforge.sql.bulk.entries import python_values
-from shardforge.sql.bulk.formulas import Belongs, Holds, Indexed, Row, answer_codec
+from shardforge.sql.bulk.formulas import Belongs, Holds, Indexed, Row, result_codec
 from shardforge.sql.bulk.messages import Formula, NoSessionError, Progress, Settings
 from shardforge.sql.bulk.stored import portions
 from shardforge.sql.catalog.indexes import Index
@@ -79,7 +79,7 @@ class Evaluator:
             return None
 
     def _compiled(self, computed: Indexed | Holds | Belongs) -> Callable[[list[Row]], list[Any]]:
-        layout = {tree.ColumnId(attnum): place for place, (attnum, _) in enumerate(self.columns)}
+        layout = {tree.ColumnId(attnum): position for position, (attnum, _) in enumerate(self.columns)}
         context = self._context
         if isinstance(computed, Indexed):
             return computed.compiled(layout, context)
@@ -87,9 +87,9 @@ class Evaluator:
         if isinstance(computed, Holds):
             tests += [compile_expression(condition, layout) for condition in computed.expressions]
         else:
-            for partitioning, bounds, own, key in computed.levels:
+            for partitioning, bounds, partition_oid, key in computed.levels:
                 values = [compile_expression(part, layout) for part in key]
-                tests.append(_belonging(PartitionMap(partitioning, bounds), own, values))
+                tests.append(_partition_test(PartitionMap(partitioning, bounds), partition_oid, values))
         if len(tests) == 1:
             [only] = tests
             return lambda rows: [only(row, context) is not False for row in rows]
@@ -98,10 +98,10 @@ class Evaluator:
     def broken(self, block: Block) -> Iterator[list[bytes]]:
         """Yield the distinct rows that may violate the rule."""
         rows, _ = self.distinct(block)
-        kept = self.results(rows)
-        if kept is not None:
-            places = np.flatnonzero(~np.array(kept, np.bool_))
-            rows = {attnum: column.taken(places) for attnum, column in rows.items()}
+        satisfied = self.results(rows)
+        if satisfied is not None:
+            positions = np.flatnonzero(~np.array(satisfied, np.bool_))
+            rows = {attnum: column.taken(positions) for attnum, column in rows.items()}
         return portions(rows, self.columns)
 
     def indexed(
@@ -114,14 +114,14 @@ class Evaluator:
         rows, codes = self.distinct(block)
         results = self.results(rows)
         if results is None:
-            results, decode = [], answer_codec(index).decode
-            for asked in portions(rows, self.columns):
-                results += map(decode, (yield Progress(gathered, full=False, asked=(index.number, asked))))
+            results, decode = [], result_codec(index).decode
+            for batch in portions(rows, self.columns):
+                results += map(decode, (yield Progress(gathered, full=False, asked=(index.number, batch))))
         has_entries, *values = zip(*results, strict=True)
         chosen = np.flatnonzero(np.array(has_entries, np.bool_)[codes])
-        places = [place for place, part in enumerate(index.columns) if part.expression is not None]
-        return chosen, {place: Coded(some, codes[chosen]) for place, some in zip(places, values, strict=True)}
+        positions = [position for position, part in enumerate(index.columns) if part.expression is not None]
+        return chosen, {position: Coded(some, codes[chosen]) for position, some in zip(positions, values, strict=True)}
 
 
-def _belonging(partitions: PartitionMap, own: int, key: list[Function]) -> Function:
-    return lambda row, context: partitions.find([value(row, context) for value in key]) == own
+def _partition_test(partitions: PartitionMap, partition_oid: int, key: list[Function]) -> Function:
+    return lambda row, context: partitions.find([value(row, context) for value in key]) == partition_oid

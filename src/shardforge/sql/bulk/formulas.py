@@ -44,9 +44,9 @@ class Indexed(NamedTuple):
         """
         holds = None if self.predicate is None else compile_expression(self.predicate, layout)
         values = [compile_expression(value, layout) for value in self.values]
-        left_out = (False, *[None] * len(values))
+        no_entries = (False, *[None] * len(values))
         return lambda rows: [
-            (True, *[value(row, context) for value in values]) if holds is None or holds(row, context) else left_out
+            (True, *[value(row, context) for value in values]) if holds is None or holds(row, context) else no_entries
             for row in rows
         ]
 
@@ -86,7 +86,7 @@ class _Packer(pickle.Pickler):
 def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
     """Serialize expressions whose column ids are the table's attnums."""
     columns = typed_columns(table, walk.references(computed.expressions))
-    if calls_users_code(computed.expressions):
+    if calls_user_function(computed.expressions):
         return Formula(columns, b"")
     packed = io.BytesIO()
     try:
@@ -96,7 +96,7 @@ def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
     return Formula(columns, packed.getvalue())
 
 
-def calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
+def calls_user_function(expressions: Iterable[tree.Expression]) -> bool:
     """Whether one of the expressions calls a function that is not built in."""
     parts = (part for expression in expressions for part in walk.nodes(expression))
     return any(getattr(part, "proc", 0) >= FIRST_USER_OID for part in parts)
@@ -111,17 +111,17 @@ def typed_columns(table: Table, attnums: Iterable[int]) -> tuple[tuple[int, int]
 def widener(table: Table, columns: Sequence[tuple[int, int]]) -> Callable[[bytes], Row]:
     """Return a function that decodes a row from a worker into a full table row, with NULL in the other columns."""
     decode = RowCodec([columns]).decode
-    sent = {attnum: place for place, (attnum, _) in enumerate(columns)}
-    places = [sent.get(attnum) for attnum, _ in table.layouts[-1]]
+    position_of = {attnum: position for position, (attnum, _) in enumerate(columns)}
+    positions = [position_of.get(attnum) for attnum, _ in table.layouts[-1]]
 
     def widened(data: bytes) -> Row:
         values = decode(data)
-        return tuple([None if place is None else values[place] for place in places])
+        return tuple([None if position is None else values[position] for position in positions])
 
     return widened
 
 
-def answer_codec(index: Index) -> RowCodec:
+def result_codec(index: Index) -> RowCodec:
     """Return the codec for the per-row results of `Indexed`."""
     types = [oids.BOOL, *(part.type_oid for part in index.columns if part.expression is not None)]
     return RowCodec([list(enumerate(types, 1))])

@@ -36,34 +36,34 @@ def frames(data: bytes, width: int) -> Frames:
     fields: i64 = width
     end: i64 = 0
     count: i64 = 0
-    due: i64 = 0
+    since_yield: i64 = 0
     while end + 2 <= size and i64(read_i16_be(data, end)) == fields:
         at = end + 2
-        left = fields
-        while left and at + 4 <= size:
+        fields_left = fields
+        while fields_left and at + 4 <= size:
             length = i64(read_i32_be(data, at))
             if length < -1:
                 break
             write_i32_le(out, i32(at))
             at += 4 if length < 0 else 4 + length
-            left -= 1
-        if left or at > size:
+            fields_left -= 1
+        if fields_left or at > size:
             out.truncate(4 * count * fields)
             break
         end = at
         count += 1
-        due += fields
-        if due >= _FIELDS_AT_ONCE:
-            due = 0
+        since_yield += fields
+        if since_yield >= _FIELDS_AT_ONCE:
+            since_yield = 0
             yield_point()
     return Frames(count, end, out.getvalue())
 
 
-def tuple_at(data: bytes, width: int, place: int) -> bytes:
-    """Return the bytes of the complete tuple at index `place`."""
+def tuple_at(data: bytes, width: int, index: int) -> bytes:
+    """Return the bytes of the complete tuple at index `index`."""
     count, end, offsets = frames(data, width)
-    first, following = 4 * width * place, 4 * width * (place + 1)
-    if place + 1 < count:
+    first, following = 4 * width * index, 4 * width * (index + 1)
+    if index + 1 < count:
         end = int(read_i32_le(offsets, following)) - 2
     return data[int(read_i32_le(offsets, first)) - 2 : end]
 
@@ -76,23 +76,23 @@ def numeric_text(value: bytes) -> str | None:
     sign, scale = i64(read_i16_be(value, 4)), i64(read_i16_be(value, 6))
     if len(value) != 8 + 2 * count or sign & ~0x4000 or weight > _GROUPS_MAX or not 0 <= scale <= 4 * _GROUPS_MAX:
         return None
-    for place in range(count):
-        if not 0 <= read_i16_be(value, 8 + 2 * place) <= 9999:
+    for index in range(count):
+        if not 0 <= read_i16_be(value, 8 + 2 * index) <= 9999:
             return None
     out = BytesWriter()
     if sign:
         out.append(45)  # "-"
     power: i64 = 4 * weight + 3 if weight >= 0 else 0
-    begun = False
+    has_digits = False
     while power >= -scale:
-        place = weight - (power >> 2)
-        group = i64(read_i16_be(value, 8 + 2 * place)) if 0 <= place < count else 0
+        index = weight - (power >> 2)
+        group = i64(read_i16_be(value, 8 + 2 * index)) if 0 <= index < count else 0
         for _ in range(power & 3):
             group //= 10
         if power == -1:
             out.append(46)  # "."
-        if begun or group % 10 or power <= 0:
-            begun = True
+        if has_digits or group % 10 or power <= 0:
+            has_digits = True
             out.append(u8(48 + group % 10))
         power -= 1
     return out.getvalue().decode()

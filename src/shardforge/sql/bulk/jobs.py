@@ -55,7 +55,7 @@ class _Job:
     def __init__(self, table: Table, indexes: Sequence[Index], folder: str, *, plain: bool) -> None:
         self._makers = [maker_of(table, index) for index in indexes]
         self._indexes = indexes
-        self._whole = True
+        self._writes_rows = True
         """Whether the job writes the table's rows as well as index entries."""
         self._runs = [Runs(Path(folder), f"{index.number}", plain=plain) for index in indexes]
         self._rows = 0
@@ -71,15 +71,15 @@ class _Job:
 
     def _add_entries(
         self,
-        place: int,
+        position: int,
         block: Mapping[int, Column],
         row_keys: pa.Array,
         computed: Mapping[int, Coded] = NOTHING_COMPUTED,
     ) -> None:
-        """Buffer the entries for the index at position `place`."""
-        entries, values, unique = self._makers[place].entries(block, row_keys, computed)
+        """Buffer the entries for the index at position `position`."""
+        entries, values, unique = self._makers[position].entries(block, row_keys, computed)
         if len(entries):
-            self._runs[place].add(entries, values, unique)
+            self._runs[position].add(entries, values, unique)
 
     def sort(self) -> Sorted:
         """Finish and sort the current run."""
@@ -110,7 +110,7 @@ class _Job:
 
         The row's key is empty if its run is no longer buffered. Both are empty for a job that writes a whole table.
         """
-        if self._whole:
+        if self._writes_rows:
             return b"", b""
         [runs] = self._runs
         key = runs.seen.key_of(Twice(*twice), [seen for [seen] in others])
@@ -129,7 +129,7 @@ class Load(_Job):
         self._lines = Lines(request.sent)
         self._writer = BlockWriter(table.layouts)
         # Generated row ids are always unique.
-        self._is_numbered = table.indexes[0].columns[-1].column_id == ROWID_COLUMN
+        self._has_rowid = table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._received = ReceivedLines(Path(request.folder, "received"))
         self._final = False
 
@@ -152,7 +152,7 @@ class Load(_Job):
     def _take(self, block: Mapping[int, Column], count: int, lines_before: int) -> None:
         rows = self._writer.rows(block, count)
         keys = self._row_keys(block, count)
-        self._runs[0].add(keys, rows, no_rows(count) if self._is_numbered else None)
+        self._runs[0].add(keys, rows, no_rows(count) if self._has_rowid else None)
         for at in range(1, len(self._indexes)):
             self._add_entries(at, block, keys)
         self._received.add(self._lines.block, self._rows, lines_before)
@@ -174,15 +174,15 @@ class Copying(_Job):
         new, old = request.new, request.old
         chosen = [index for index in new.indexes if not request.indexes or index.number in request.indexes]
         super().__init__(new, chosen, request.folder, plain=request.plain)
-        self._whole = not request.indexes
+        self._writes_rows = not request.indexes
         self._writer = BlockWriter(new.layouts)
         self._evaluators = _evaluators(request)
         used = {part.column_id for index in (*chosen, old.indexes[0]) for part in index.columns}
         used.update(attnum for formula in request.formulas.values() for attnum, _ in formula.columns)
-        self._reader = BlockReader(old.layouts, missing_values(old), None if self._whole else used)
+        self._reader = BlockReader(old.layouts, missing_values(old), None if self._writes_rows else used)
         self._new, self._old = new.layouts[-1], dict(old.layouts[-1])
         self._not_null = [column.id for column in new.columns if column.never_stores_null]
-        self._steps = self._gathering(stored.stored_rows(request.copies, old, request.timestamp, request.spans))
+        self._steps = self._gather_steps(stored.stored_rows(request.copies, old, request.timestamp, request.spans))
 
     def gather(self, answers: list[bytes] | None = None) -> Progress:
         """Buffer rows until the run is full, the node must evaluate rows, or a progress report is due.
@@ -195,21 +195,21 @@ class Copying(_Job):
         """Return the total number of keys in the sorted runs of the first index."""
         return self._runs[0].seen.count
 
-    def _gathering(self, rows: Generator[SeenRows]) -> Generator[Progress, Any]:
+    def _gather_steps(self, rows: Generator[SeenRows]) -> Generator[Progress, Any]:
         with closing(rows):
-            until = ROWS_AT_ONCE
+            next_report = ROWS_AT_ONCE
             for block in stored.blocks_of(rows, self._reader, stored.BLOCK_ROWS):
                 if len(block.keys) and not (yield from self._take(block.keys, block.columns)):
                     yield Progress(self._rows, full=False, doubtful=True)
-                if self._full or self._rows >= until:
+                if self._full or self._rows >= next_report:
                     yield Progress(self._rows, self._full, last=block.last)
-                    until = self._rows + ROWS_AT_ONCE
+                    next_report = self._rows + ROWS_AT_ONCE
         yield Progress(self._rows, self._full, done=True)
 
     def _take(self, keys: pa.Array, block: dict[int, Column]) -> Generator[Progress, Any, bool]:
         """Buffer a block of rows. Returns False if one has NULL in a NOT NULL column."""
         count = len(keys)
-        if self._whole:
+        if self._writes_rows:
             if ROWID_COLUMN not in block:
                 block[ROWID_COLUMN] = numbered(self._rows + 1, count)
             block = {column: converted(block[column], self._old.get(column, oid), oid) for column, oid in self._new}
@@ -217,18 +217,18 @@ class Copying(_Job):
                 return False
             keys = self._row_keys(block, count)
             self._runs[0].add(keys, self._writer.rows(block, count), None)
-        for place in range(1 if self._whole else 0, len(self._indexes)):
-            index = self._indexes[place]
+        for position in range(1 if self._writes_rows else 0, len(self._indexes)):
+            index = self._indexes[position]
             evaluator = self._evaluators.get(index.number)
             if evaluator is None:
-                self._add_entries(place, block, keys)
+                self._add_entries(position, block, keys)
                 continue
             chosen, computed = yield from evaluator.indexed(index, block, self._rows)
             if len(chosen) == count:
-                self._add_entries(place, block, keys, computed)
+                self._add_entries(position, block, keys, computed)
             elif len(chosen):
-                some = {attnum: column.taken(chosen) for attnum, column in block.items()}
-                self._add_entries(place, some, keys.take(pa.array(chosen)), computed)
+                chosen_rows = {attnum: column.taken(chosen) for attnum, column in block.items()}
+                self._add_entries(position, chosen_rows, keys.take(pa.array(chosen)), computed)
         self._rows += count
         return True
 

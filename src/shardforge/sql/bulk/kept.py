@@ -27,7 +27,7 @@ class BufferedRuns:
         """With `plain`, the files contain plain key-value pairs, for in-memory engines."""
         self._runs = Runs(folder, name, plain=plain)
         self._path = folder / f"{name}.run"
-        self._aside: list[Path] = []
+        self._spill_files: list[Path] = []
         self._last: tuple[pa.Array, pa.Array] | None = None
         """The last run, which stays in memory.
 
@@ -50,26 +50,26 @@ class BufferedRuns:
         self._runs.sort()
         keys, values = self._runs.run
         self._runs.clear()
-        path = self._path.with_suffix(f".run{len(self._aside)}")
+        path = self._path.with_suffix(f".run{len(self._spill_files)}")
         with pa.OSFile(str(path), "wb") as file, pa.ipc.new_file(file, _SCHEMA) as stream:
             stream.write_batch(pa.record_batch([keys, values], schema=_SCHEMA))
-        self._aside.append(path)
+        self._spill_files.append(path)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """Write all entries as versions at `timestamp`, starting a new file at each key in `boundaries`."""
-        made = []
+        files = []
         if self._runs.size:
             self._runs.sort()
             self._last = self._runs.run
         if self._last is not None:
             self._runs.run = self._last
-            made += self._runs.write(timestamp, boundaries)
+            files += self._runs.write(timestamp, boundaries)
             self._runs.clear()
-        for path in self._aside:
+        for path in self._spill_files:
             with pa.memory_map(str(path)) as file, pa.ipc.open_file(file) as stream:
                 batch = stream.get_batch(0)
                 self._runs.run = (batch.column(0), batch.column(1))
-                made += self._runs.write(timestamp, boundaries)
+                files += self._runs.write(timestamp, boundaries)
                 self._runs.clear()
                 del batch
-        return made
+        return files

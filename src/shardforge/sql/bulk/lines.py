@@ -37,10 +37,10 @@ class Lines:
         self._not_null = [column.id for column in table.columns if column.not_null and column.id != ROWID_COLUMN]
         self._quote = sent.form.quote.encode() if sent.form.csv else b""
         self._line_end = sent.form.line_end.encode()
-        self._header_due = sent.header
-        self._rest = b""
+        self._header_pending = sent.header
+        self._remainder = b""
         self._ended = False
-        self._given: tuple[dict[int, Column], int] | None = None
+        self._parsed: tuple[dict[int, Column], int] | None = None
         """The parsed columns of the last block and its row count, or None if the row-by-row reader must parse it."""
         self.block = b""
         """The lines of the last block. It is empty if the data could not be split into lines."""
@@ -51,47 +51,47 @@ class Lines:
 
     def read(self, data: bytes, final: bool) -> int:
         """Append data, parse the complete lines as a block, and return how many rows need sequence values."""
-        self.block, self._given = b"", None
+        self.block, self._parsed = b"", None
         try:
-            self.block = data = self._whole(data, final)
+            self.block = data = self._complete_lines(data, final)
             is_ended = isinstance(self._reader, TupleReader) or data.endswith(b"\n")
-            self._given = self._reader.read(data if is_ended else data + self._line_end) if data else ({}, 0)
+            self._parsed = self._reader.read(data if is_ended else data + self._line_end) if data else ({}, 0)
         except FallbackError, NoSessionError:
             return 0
-        return self._given[1]
+        return self._parsed[1]
 
-    def _whole(self, data: bytes, final: bool) -> bytes:
+    def _complete_lines(self, data: bytes, final: bool) -> bytes:
         """Append data and return the complete lines. `final` marks the last data. Raises FallbackError."""
-        data, self._rest = b"" if self._ended else self._rest + data, b""
+        data, self._remainder = b"" if self._ended else self._remainder + data, b""
         if isinstance(self._reader, TupleReader):  # the session has already split the stream into tuples
             if not self._reader.is_whole(data):
-                raise self._refusal(data)
+                raise self._fall_back(data)
             return data
         end = len(data) if final else _end_of_lines(data, self._quote)
         if not end and len(data) > LINE_BYTES_MAX:
-            raise self._refusal(data)
-        data, self._rest = data[:end], data[end:]
+            raise self._fall_back(data)
+        data, self._remainder = data[:end], data[end:]
         if data.endswith(_END_MARKER):  # some clients send it before CopyDone
             data, self._ended = data[: 1 - len(_END_MARKER)], True
-        if self._header_due and data:
+        if self._header_pending and data:
             end = _end_of_line(data, self._quote)
             header = data[:end]
             if not _is_plain(header.removesuffix(self._line_end)):
-                raise self._refusal(data)
+                raise self._fall_back(data)
             data = data[end:]
-            self._header_due = False
+            self._header_pending = False
             self.lines += header.count(self._line_end[:1])
         return data
 
-    def _refusal(self, data: bytes) -> FallbackError:
-        self._rest = data + self._rest
+    def _fall_back(self, data: bytes) -> FallbackError:
+        self._remainder = data + self._remainder
         return FallbackError()
 
     def completed(self, numbers: Numbers) -> tuple[dict[int, Column], int]:
         """Return all columns of the last block, including defaults, and its row count. Raises FallbackError."""
-        if self._given is None:
+        if self._parsed is None:
             raise FallbackError
-        (block, count), self._given = self._given, None
+        (block, count), self._parsed = self._parsed, None
         if not count:
             return block, count
         binary, data = isinstance(self._reader, TupleReader), self.block
@@ -110,8 +110,8 @@ class Lines:
 
     def left(self) -> bytes:
         """Return the data left to the row-by-row reader: the last block and everything after it."""
-        data = self.block + (b"\\.\n" if self._ended else b"") + self._rest
-        self._rest = b""
+        data = self.block + (b"\\.\n" if self._ended else b"") + self._remainder
+        self._remainder = b""
         return data
 
 
@@ -127,7 +127,7 @@ def _is_plain(header: bytes) -> bool:
 def _end_of_line(data: bytes, quote: bytes) -> int:
     """Return the end offset of the first line."""
     end = data.find(b"\n") + 1
-    while end and _goes_on(data, end, quote):
+    while end and _is_inside_field(data, end, quote):
         end = data.find(b"\n", end) + 1
     return end or len(data)
 
@@ -135,12 +135,12 @@ def _end_of_line(data: bytes, quote: bytes) -> int:
 def _end_of_lines(data: bytes, quote: bytes) -> int:
     """Return the end offset of the last complete line."""
     end = data.rfind(b"\n") + 1
-    while end and _goes_on(data, end, quote):
+    while end and _is_inside_field(data, end, quote):
         end = data.rfind(b"\n", 0, data.rfind(quote, 0, end) if quote else end - 1) + 1
     return end
 
 
-def _goes_on(data: bytes, end: int, quote: bytes) -> bool:
+def _is_inside_field(data: bytes, end: int, quote: bytes) -> bool:
     """Whether the newline before `end` belongs to a field: in CSV it is inside quotes, in text it is escaped."""
     if quote:
         return data.count(quote, 0, end) % 2 == 1

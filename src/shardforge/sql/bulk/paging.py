@@ -23,8 +23,8 @@ from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.changes import ChangeReader
 from shardforge.storage.rocksdb.checkpoints import Copy, open_copy
 from shardforge.storage.rows.rowblocks import Rows, of_matrix
-from shardforge.storage.rows.versions import kept_between, tombstones_of
-from shardforge.storage.sst.long_scans import in_order, pairs_between, side_by_side
+from shardforge.storage.rows.versions import retained_between, tombstones_of
+from shardforge.storage.sst.long_scans import in_lockstep, in_order, pairs_between
 from shardforge.storage.sst.pairs import Pairs
 
 ASKED_AT_ONCE: Final = limits.declare(__name__, "ASKED_AT_ONCE", 1024, small=4)
@@ -55,26 +55,26 @@ class Paging:
 def _pages(request: PagesRequest) -> Generator[Packed]:
     """Yield pages. Each ends once `page_bytes` were examined, so no call is slow even if most versions are skipped."""
     opened, decided = open_copy(Path(request.path)), request.decided
-    found: list[tuple[pa.Array, pa.Array]] = []
-    room = request.page_bytes
+    batches: list[tuple[pa.Array, pa.Array]] = []
+    bytes_left = request.page_bytes
     with closing(opened):
         for pairs in _candidates(opened, request):
             sizes = np.cumsum(pairs.values.ends - pairs.values.starts + pairs.keys.nbytes // len(pairs.keys))
             at = before = 0
             while at < len(sizes):
-                end = min(len(sizes), int(np.searchsorted(sizes, before + room)) + 1)
+                end = min(len(sizes), int(np.searchsorted(sizes, before + bytes_left)) + 1)
                 part = pairs.part(at, end)
-                places = kept_between(part.keys, request.after, request.since, request.until, decided)
-                if len(places):
-                    found.append((part.keys.take(pa.array(places)), _column(part.values.taken(places))))
+                positions = retained_between(part.keys, request.after, request.since, request.until, decided)
+                if len(positions):
+                    batches.append((part.keys.take(pa.array(positions)), _column(part.values.taken(positions))))
                 last: bytes = part.keys[-1].as_py()
                 decided = mvcc.key_of(last) if mvcc.seen_by(last, request.since) else b""
-                room -= int(sizes[end - 1]) - before
+                bytes_left -= int(sizes[end - 1]) - before
                 at, before = end, int(sizes[end - 1])
-                if room <= 0:
-                    yield _packed(found, last)
-                    found, room = [], request.page_bytes
-    yield _packed(found, request.behind)
+                if bytes_left <= 0:
+                    yield _packed(batches, last)
+                    batches, bytes_left = [], request.page_bytes
+    yield _packed(batches, request.behind)
 
 
 def _candidates(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
@@ -82,7 +82,7 @@ def _candidates(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
     versions = _versions(copy, request.start, request.end, min(request.after, request.since))
     if not request.after:
         return versions
-    return (in_order(parts) for parts, _ in side_by_side([(b"", versions), (b"", _deletions(copy, request))]))
+    return (in_order(parts) for parts, _ in in_lockstep([(b"", versions), (b"", _deletions(copy, request))]))
 
 
 def _versions(copy: Copy, start: bytes, end: bytes, after: int) -> Iterator[Pairs]:
@@ -93,8 +93,8 @@ def _versions(copy: Copy, start: bytes, end: bytes, after: int) -> Iterator[Pair
 
 def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
     """Yield the recorded deletions as their original tombstones."""
-    for remembered in pairs_between(copy, *mvcc.deletions_span(request.key, request.end[1:]), ASKED_AT_ONCE):
-        found = tombstones_of(remembered)
+    for deletions in pairs_between(copy, *mvcc.deletions_span(request.key, request.end[1:]), ASKED_AT_ONCE):
+        found = tombstones_of(deletions)
         if (first := found.below(request.start)) < len(found.keys):
             yield found.part(first, len(found.keys))
 
@@ -110,26 +110,26 @@ def _column(rows: Rows) -> pa.Array:
     spaced = pa.Array.from_buffers(
         pa.binary(), len(offsets) - 1, [None, pa.py_buffer(offsets), pa.py_buffer(rows.data)]
     )
-    places = np.empty(len(order), np.int64)
-    places[order] = np.arange(0, len(offsets), 2)
-    return spaced.take(pa.array(places))
+    positions = np.empty(len(order), np.int64)
+    positions[order] = np.arange(0, len(offsets), 2)
+    return spaced.take(pa.array(positions))
 
 
-def _heads(column: pa.Array) -> pa.Array:
+def _msgpack_headers(column: pa.Array) -> pa.Array:
     """Return the MessagePack header of each value in a column."""
     heads = np.empty(len(column), _HEAD)
     heads["mark"], heads["length"] = _LONG_BYTES, pc.binary_length(column).to_numpy()
     return of_matrix(heads.view(np.uint8).reshape(len(column), -1))
 
 
-def _packed(parts: Sequence[tuple[pa.Array, pa.Array]], behind: bytes) -> Packed:
+def _packed(parts: Sequence[tuple[pa.Array, pa.Array]], cursor: bytes) -> Packed:
     """Build a page from columns of keys and values."""
     if not parts:
-        return Packed(b"", 0, b"", b"", behind)
+        return Packed(b"", 0, b"", b"", cursor)
     count = sum(len(keys) for keys, _ in parts)
     pieces = [_LONG_LIST, count.to_bytes(4)]
     for keys, values in parts:
-        pairs = pc.binary_join_element_wise(_PAIR, _heads(keys), keys, _heads(values), values, b"")
+        pairs = pc.binary_join_element_wise(_PAIR, _msgpack_headers(keys), keys, _msgpack_headers(values), values, b"")
         _, offsets, data = pairs.buffers()
         pieces.append(data[: int(np.frombuffer(offsets, np.int32)[len(pairs)])])
-    return Packed(compressed(b"".join(pieces)), count, parts[0][0][0].as_py(), parts[-1][0][-1].as_py(), behind)
+    return Packed(compressed(b"".join(pieces)), count, parts[0][0][0].as_py(), parts[-1][0][-1].as_py(), cursor)

@@ -22,7 +22,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair
 
 _VERSION_BYTES_MIN: Final = 10
-_STORED_A_COMPRESSED: Final = 2
+_STORED_PER_COMPRESSED_BYTE: Final = 2
 """The approximate number of bytes in a shard's files per byte of a backup."""
 _key: Final = itemgetter(0)
 
@@ -69,7 +69,7 @@ def _reading() -> Iterator[None]:
 
 
 @contextmanager
-def _fitting() -> Iterator[None]:
+def _row_mismatch_errors() -> Iterator[None]:
     try:
         yield
     except Exception as error:  # the type codecs do not validate their input
@@ -97,7 +97,7 @@ def size_of(data: bytes) -> int:
     return sum(unpacked_size(block) for blocks in page.backups for block in blocks)
 
 
-def new_marks(data: bytes, keys: Keys) -> Marks:
+def renumbered_marks(data: bytes, keys: Keys) -> Marks:
     """Return the renumbered keys of a page's `ahead`, each with the cumulative stored bytes. Raises NetworkError 08P01.
 
     A key that is not restored is skipped together with its bytes. The keys are a sample, so most of the rows just
@@ -108,10 +108,10 @@ def new_marks(data: bytes, keys: Keys) -> Marks:
     found: Marks = []
     total = 0
     for old, size in [] if isinstance(page, list) else page.ahead:
-        with _fitting():
+        with _row_mismatch_errors():
             key = keys.key(old)
         if key is not None:
-            total += _STORED_A_COMPRESSED * size if found else 0
+            total += _STORED_PER_COMPRESSED_BYTE * size if found else 0
             found.append((key, total))
     return found
 
@@ -135,7 +135,7 @@ def rows_of(data: bytes) -> dict[bytes, bytes]:
 def new_rows(data: bytes, keys: Keys) -> list[Pair]:
     """Return the renumbered rows of a page in key order. Raises NetworkError 08P01."""
     rows = rows_of(data)
-    with _fitting():
+    with _row_mismatch_errors():
         found = keys(rows.items())
     found.sort(key=_key)
     if any(map(bytes.startswith, map(_key, found[1:]), map(_key, found))):

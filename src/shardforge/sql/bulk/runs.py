@@ -27,7 +27,7 @@ from shardforge.storage.sst.writer import TableWriter, plain_pairs
 PAIRS_AT_ONCE: Final = limits.declare(__name__, "PAIRS_AT_ONCE", 1 << 13, small=4)
 FILE_BYTES_MAX: Final = limits.declare(__name__, "FILE_BYTES_MAX", 32 << 20, small=1000)
 """Bounds the size of a file, because a replica holds each file in memory once."""
-_TOP: Final = (1 << 64) - 1
+_U64_MAX: Final = (1 << 64) - 1
 _pack_u64 = struct.Struct(">Q").pack
 
 
@@ -59,9 +59,9 @@ class Runs:
         keys, values = pa.concat_arrays(self._keys), pa.concat_arrays(self._values)
         order = order_of(keys)
         if order is not None:
-            places = pa.array(order)
-            keys, values = keys.take(places), values.take(places)
-        unique = self._uniques()
+            positions = pa.array(order)
+            keys, values = keys.take(positions), values.take(positions)
+        unique = self._unique_mask()
         self.run = keys, values
         self.seen.add(keys, order, unique)
         return keys[0].as_py(), keys[-1].as_py()
@@ -81,10 +81,10 @@ class Runs:
         if not self.size:
             return b""
         keys, values = self.run
-        place = pc.index(keys, key).as_py()
-        return b"" if place < 0 else bytes(values[place].as_py())
+        position = pc.index(keys, key).as_py()
+        return b"" if position < 0 else bytes(values[position].as_py())
 
-    def _uniques(self) -> Mask | None:
+    def _unique_mask(self) -> Mask | None:
         """Return a mask of the buffered keys that must be unique, or None if all must."""
         if all(mask is None for mask in self._unique):
             return None
@@ -95,35 +95,35 @@ class Runs:
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
         """Write the run as versions at `timestamp`, starting a new file at each key in `boundaries`."""
         keys, values = self.run
-        suffix = _pack_u64(_TOP - (timestamp << 1))
-        made: list[MadeFile] = []
+        suffix = _pack_u64(_U64_MAX - (timestamp << 1))
+        files: list[MadeFile] = []
         for start, end in _cut(keys, boundaries):
             while start < end:
                 self._files += 1
                 path = self._folder / f"{self._name}.{self._files}"
-                done = self._write(path, keys, values, suffix, start, end)
-                made.append(MadeFile(str(path), keys[start].as_py(), keys[done - 1].as_py()))
-                start = done
-        return made
+                stop = self._write(path, keys, values, suffix, start, end)
+                files.append(MadeFile(str(path), keys[start].as_py(), keys[stop - 1].as_py()))
+                start = stop
+        return files
 
     def _write(self, path: Path, keys: pa.Array, values: pa.Array, suffix: bytes, start: int, end: int) -> int:
         """Write entries from `start` until `end` or until the file is full. Returns the position where it stopped."""
         writer = None if self._plain else TableWriter(path)
-        whole: tuple[list[bytes], list[bytes]] = ([], [])
+        buffered: tuple[list[bytes], list[bytes]] = ([], [])
         while start < end:
             stop = min(end, start + PAIRS_AT_ONCE)
             versions = pc.binary_join_element_wise(b"v", keys[start:stop], suffix, b"").to_pylist()
             rows = values[start:stop].to_pylist()
             start = stop
             if writer is None:
-                whole[0].extend(versions)
-                whole[1].extend(rows)
+                buffered[0].extend(versions)
+                buffered[1].extend(rows)
                 continue
             writer.add(versions, rows)
             if writer.size > FILE_BYTES_MAX:
                 break
         if writer is None:
-            path.write_bytes(plain_pairs(*whole))
+            path.write_bytes(plain_pairs(*buffered))
         else:
             writer.finish()
         return start

@@ -51,8 +51,8 @@ class SeenKeys:
             return
         rows = np.arange(count) if order is None else order
         if unique is not None:
-            counts = unique[rows]
-            keys, rows = keys.filter(pa.array(counts)), rows[counts]
+            is_unique = unique[rows]
+            keys, rows = keys.filter(pa.array(is_unique)), rows[is_unique]
         if order is not None and pc.any(pc.equal(keys[:-1], keys[1:])).as_py():
             self.doubtful = True
         self._ranges.append((keys[0].as_py(), keys[-1].as_py()))
@@ -66,7 +66,7 @@ class SeenKeys:
     def twice(self, others: Sequence[Seen] = ()) -> Twice | None:
         """Find the earliest row that repeats a key. The row numbers are meaningless if the key is from `others`."""
         seen = [self.told(), *others]
-        if not any(doubtful for _, _, doubtful in seen) and _apart(
+        if not any(doubtful for _, _, doubtful in seen) and _are_disjoint(
             chain.from_iterable(ranges for _, ranges, _ in seen)
         ):
             return None
@@ -79,7 +79,7 @@ class SeenKeys:
                     hashed.tofile(hashes)
                     count += len(rows)
             parts = -(-count // HASHES_AT_ONCE)
-            found = [twice for part in range(parts) if (twice := _twice_in(hashes, part, parts)) is not None]
+            found = [twice for part in range(parts) if (twice := _find_duplicate(hashes, part, parts)) is not None]
         return min(found, key=lambda twice: twice.second, default=None)
 
     @property
@@ -96,7 +96,7 @@ class SeenKeys:
         return next((key for key in found if found.count(key) > 1), b"")
 
 
-def _apart(ranges: Iterable[tuple[bytes, bytes]]) -> bool:
+def _are_disjoint(ranges: Iterable[tuple[bytes, bytes]]) -> bool:
     """Whether no two of the closed ranges overlap."""
     return all(before[1] < after[0] for before, after in pairwise(sorted(map(tuple, ranges))))
 
@@ -111,16 +111,16 @@ def _stored(path: str) -> Iterator[tuple[pa.Array, npt.NDArray[np.int64]]]:
                 yield batch.column(0), batch.column(1).to_numpy()
 
 
-def _twice_in(file: IO[bytes], part: int, parts: int) -> Twice | None:
+def _find_duplicate(file: IO[bytes], part: int, parts: int) -> Twice | None:
     """Find the earliest duplicate in hash partition `part` of `parts`."""
     file.seek(0)
     found = []
-    while len(some := np.fromfile(file, _HASH, HASHES_AT_ONCE)):
-        found.append(some if parts == 1 else some[some["hash"].view(np.uint64) % np.uint64(parts) == part])
-    whole = np.concatenate(found)
-    whole = whole[np.lexsort((whole["row"], whole["hash"]))]
-    again = np.flatnonzero(whole["hash"][1:] == whole["hash"][:-1])
-    if not len(again):
+    while len(chunk := np.fromfile(file, _HASH, HASHES_AT_ONCE)):
+        found.append(chunk if parts == 1 else chunk[chunk["hash"].view(np.uint64) % np.uint64(parts) == part])
+    hashes = np.concatenate(found)
+    hashes = hashes[np.lexsort((hashes["row"], hashes["hash"]))]
+    repeats = np.flatnonzero(hashes["hash"][1:] == hashes["hash"][:-1])
+    if not len(repeats):
         return None
-    earliest = again[np.argmin(whole["row"][again + 1])]
-    return Twice(int(whole["row"][earliest]), int(whole["row"][earliest + 1]))
+    earliest = repeats[np.argmin(hashes["row"][repeats + 1])]
+    return Twice(int(hashes["row"][earliest]), int(hashes["row"][earliest + 1]))

@@ -61,14 +61,14 @@ async def engine_copies(
     fetched from other machines. Raises 57P03 or StorageError.
     """
     # Reading a span of an engine also finds the row before it, so a commit on that row matters too.
-    rows = IndexSpace(table, index or table.indexes[0]).whole()
+    table_spans = IndexSpace(table, index or table.indexes[0]).whole()
     copies: list[ShardCopy] = []
     while spans and fetch_bytes > 0:
         shard, parts = next(iter(by_shard(coordinator, spans).items()))
         path, end = work.new_path("copy"), parts[-1][1]
         with suppress(MovedError):
-            if not await coordinator.copies.checkpoints.make(shard, rows, timestamp, path):
-                await shard.ask(Close(timestamp, wait=True, spans=rows))
+            if not await coordinator.copies.checkpoints.make(shard, table_spans, timestamp, path):
+                await shard.ask(Close(timestamp, wait=True, spans=table_spans))
                 path = work.new_path("pages")
                 end, fetch_bytes = await _fetch(coordinator, parts, work, path, fetch_bytes)
             copies.append(ShardCopy(str(path), parts[0][0], end))
@@ -90,21 +90,21 @@ async def _fetch(
     fetched.
     """
     for start, end in spans:
-        key, at = start, mvcc.versions_of(start, end)[0]
+        key, cursor = start, mvcc.versions_of(start, end)[0]
         while key < end:
             shard, _, high = coordinator.router.part(key, end)
             bound = mvcc.versions_of(key, high)[1]
             try:
-                page: Portion = await shard.ask(ReadPortion(at, bound, PAGE_PAIRS))
+                page: Portion = await shard.ask(ReadPortion(cursor, bound, PAGE_PAIRS))
             except MovedError:
                 continue
             last = mvcc.key_of(page.pairs[-1][0]) if page.more else b""
             if bytes_left <= 0 and last > key:  # keep the versions of one key together
-                whole = [pair for pair in page.pairs if mvcc.key_of(pair[0]) != last]
-                await work.blocking.run(partial(_append, path, whole))
+                complete = [pair for pair in page.pairs if mvcc.key_of(pair[0]) != last]
+                await work.blocking.run(partial(_append, path, complete))
                 return last, 0
             bytes_left -= await work.blocking.run(partial(_append, path, page.pairs))
-            key, at = (max(key, last), page.pairs[-1][0] + b"\x00") if page.more else (high, bound)
+            key, cursor = (max(key, last), page.pairs[-1][0] + b"\x00") if page.more else (high, bound)
     return spans[-1][1], bytes_left
 
 

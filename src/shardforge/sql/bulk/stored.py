@@ -54,7 +54,7 @@ def stored_rows(copies: Sequence[ShardCopy], table: Table, timestamp: int, spans
     space = IndexSpace(table, table.indexes[0])
     owns, decided = space.owner(), b""
     for copy in copies:
-        with closing(_of_engine(copy, spans, space) if Path(copy.path).is_dir() else _of_pages(copy)) as blocks:
+        with closing(_read_checkpoint(copy, spans, space) if Path(copy.path).is_dir() else _read_pages(copy)) as blocks:
             for pairs in blocks:
                 seen = seen_at(pairs, timestamp, decided)
                 decided = seen.decided
@@ -99,21 +99,21 @@ def portions(block: Mapping[int, Column], columns: Sequence[tuple[int, int]]) ->
             yield rows[start : start + PORTION_ROWS].to_pylist()
 
 
-def present(keys: pa.Array, copies: Sequence[ShardCopy], space: IndexSpace, timestamp: int, stored: int) -> Mask:
-    """Return a mask of the distinct `keys` that are visible at `timestamp` in an index of about `stored` keys.
+def present(keys: pa.Array, copies: Sequence[ShardCopy], space: IndexSpace, timestamp: int, index_size: int) -> Mask:
+    """Return a mask of the distinct `keys` that are visible at `timestamp` in an index of about `index_size` keys.
 
     The whole index is scanned, unless seeking each key is faster.
     """
-    sought = sorted(keys.to_pylist()) if len(keys) * READS_A_SEEK < stored else None
+    sought = sorted(keys.to_pylist()) if len(keys) * READS_A_SEEK < index_size else None
     found = no_rows(len(keys))
     for copy in copies:
         if not Path(copy.path).is_dir():
-            source = _of_pages(copy)
+            source = _read_pages(copy)
         else:
-            source = _of_engine(copy, space.whole(), space) if sought is None else _of_keys(copy, sought)
+            source = _read_checkpoint(copy, space.whole(), space) if sought is None else _read_keys(copy, sought)
         with closing(source):
-            for some in _visible_keys(source, timestamp):
-                found |= pc.is_in(keys, value_set=some).to_numpy(zero_copy_only=False)
+            for visible in _visible_keys(source, timestamp):
+                found |= pc.is_in(keys, value_set=visible).to_numpy(zero_copy_only=False)
     return found
 
 
@@ -131,18 +131,18 @@ def _visible_keys(source: Iterable[Pairs], timestamp: int) -> Iterator[pa.Array]
         yield pa.concat_arrays(keys)
 
 
-def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs]:
+def _read_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs]:
     """Yield the versions of the given ascending keys."""
-    own = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
-    if own:
+    shard_keys = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
+    if shard_keys:
         with closing(open_copy(Path(copy.path))) as opened:
             engine = opened.engine
-            versions = chain.from_iterable(engine.scan(*mvcc.versions_of(key, prefix_end(key))) for key in own)
+            versions = chain.from_iterable(engine.scan(*mvcc.versions_of(key, prefix_end(key))) for key in shard_keys)
             while pairs := list(islice(versions, BLOCK_ROWS)):
                 yield pairs_of(pairs)
 
 
-def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> Generator[Pairs]:
+def _read_checkpoint(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> Generator[Pairs]:
     with closing(open_copy(Path(copy.path))) as opened:
         for start, end in spans:
             low, high = mvcc.versions_of(max(start, copy.start), min(end, copy.end))
@@ -155,7 +155,7 @@ def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> G
                     yield from map(pairs_of, opened.engine.batches(*stretch, BLOCK_ROWS))
 
 
-def _of_pages(copy: ShardCopy) -> Generator[Pairs]:
+def _read_pages(copy: ShardCopy) -> Generator[Pairs]:
     with Path(copy.path).open("rb") as file:
         while head := file.read(PAGE_HEAD_BYTES):
             if pairs := msgspec.msgpack.decode(file.read(int.from_bytes(head)), type=list[Pair]):

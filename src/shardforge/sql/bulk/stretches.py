@@ -27,21 +27,21 @@ _SUFFIX: Final = 8
 
 def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> Iterator[Bounds]:
     """Yield ascending engine key spans that cover an index's entries between `low` and `high`, and little else."""
-    onward, infix = space.onward(), space.infix()
+    next_bound, infix = space.onward(), space.infix()
     begin = at = low
     probes = 0
-    while onward is not None and at < high and (pair := next(engine.scan_stubs(at, high), None)) is not None:
+    while next_bound is not None and at < high and (pair := next(engine.scan_stubs(at, high), None)) is not None:
         mark, key = pair[0][:1], pair[0][1:-_SUFFIX]
-        bound, probes = onward(key, False), probes + 1
+        bound, probes = next_bound(key, False), probes + 1
         if bound is None:
             at = prefix_end(mark + key[: key.index(infix) + len(infix)])
         else:
-            behind = min(max(mark + bound, prefix_end(mark + key)), high)
-            if next(islice(engine.scan_stubs(at, behind), RUN_MIN, None), None) is not None:
+            skip_to = min(max(mark + bound, prefix_end(mark + key)), high)
+            if next(islice(engine.scan_stubs(at, skip_to), RUN_MIN, None), None) is not None:
                 if begin < at:
                     yield begin, at
-                begin, probes = behind, 0
-            at = behind
+                begin, probes = skip_to, 0
+            at = skip_to
         if probes >= PROBES_MAX:
             at, probes = max(at, prefix_end(mark + key[:2])), 0  # skip the 1/256 of tenants with this first hash byte
     if begin < high:

@@ -32,7 +32,7 @@ class TermMaker:
         self._parts = index.columns
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)]
         space = IndexSpace(table, index)
-        self._heads = [space.term_keys(number) for number in range(len(self._terms))]
+        self._prefixes = [space.term_keys(number) for number in range(len(self._terms))]
         self._primary = parts_of(table, table.indexes[0])
 
     def entries(
@@ -46,11 +46,11 @@ class TermMaker:
         self, block: Mapping[int, Column], count: int, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, Places]:
         """Return the keys of all entries, and the row number of each. Within one column, row numbers ascend."""
-        tails = joined_columns(block, self._primary, count)
+        suffixes = joined_columns(block, self._primary, count)
         keys, rows = [], []
         for number, part in enumerate(self._parts):
-            heads, of_row = self._of_column(number, indexed_values(self._table, part, block, computed.get(number)))
-            keys.append(pc.binary_join_element_wise(heads, tails.take(pa.array(of_row)), b""))
+            prefixes, of_row = self._of_column(number, indexed_values(self._table, part, block, computed.get(number)))
+            keys.append(pc.binary_join_element_wise(prefixes, suffixes.take(pa.array(of_row)), b""))
             rows.append(of_row)
         return pa.concat_arrays(keys), np.concatenate(rows)
 
@@ -63,10 +63,10 @@ class TermMaker:
             if value is not None:
                 terms += dict.fromkeys(terms_of(value))
             ends.append(len(terms))
-        known = binary(terms).dictionary_encode()
-        heads = binary(self._heads[number].keys(known.dictionary.to_pylist(), b""))
-        lists = pa.ListArray.from_arrays(pa.array(ends, pa.int32()), known.indices).take(pa.array(coded.codes))
-        return heads.take(lists.flatten()), pc.list_parent_indices(lists).to_numpy()
+        dictionary = binary(terms).dictionary_encode()
+        prefixes = binary(self._prefixes[number].keys(dictionary.dictionary.to_pylist(), b""))
+        lists = pa.ListArray.from_arrays(pa.array(ends, pa.int32()), dictionary.indices).take(pa.array(coded.codes))
+        return prefixes.take(lists.flatten()), pc.list_parent_indices(lists).to_numpy()
 
 
 def maker_of(table: Table, index: Index) -> EntryMaker | TermMaker:

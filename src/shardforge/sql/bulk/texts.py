@@ -84,11 +84,11 @@ class TextReader:
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
         """Parse a block into columns by column id, and return them with the row count. Raises FallbackError."""
-        data, inner_ends = self._checked(data)
+        data, quoted_newlines = self._normalize_lines(data)
         parse = csv.ParseOptions(
             delimiter=self._form.delimiter,
             quote_char=self._form.quote if self._form.csv else False,
-            newlines_in_values=inner_ends,
+            newlines_in_values=quoted_newlines,
             ignore_empty_lines=False,
         )
         table = self._table(data, parse)
@@ -97,7 +97,7 @@ class TextReader:
         if b"\\" in data and not self._form.csv:
             nulls = sum(column.null_count for column in texts) if self._form.null == "\\N" else 0
             if data.count(b"\\") != nulls:
-                if _escaped(data, b"\n" + self._form.delimiter.encode()):  # the escaped separator is part of a text
+                if _has_escaped(data, b"\n" + self._form.delimiter.encode()):  # the escaped separator is part of a text
                     raise FallbackError
                 texts = [_unescaped(text) for text in texts]
                 self._is_ascii = False
@@ -109,7 +109,7 @@ class TextReader:
             data = codecs.BOM_UTF8 + data
         read = csv.ReadOptions(column_names=self._names, use_threads=False, block_size=max(_BLOCK_BYTES, len(data)))
         texts = dict.fromkeys(self._names, pa.string())
-        if _holds_hexadecimals(data):  # pyarrow would accept them as integers
+        if _has_hex_prefix(data):  # pyarrow would accept them as integers
             self._types = texts
         for types in (self._types, texts):
             convert = csv.ConvertOptions(
@@ -126,36 +126,36 @@ class TextReader:
                 self._types = texts
         raise AssertionError("texts are read, or refused")
 
-    def _checked(self, data: bytes) -> tuple[bytes, bool]:
+    def _normalize_lines(self, data: bytes) -> tuple[bytes, bool]:
         """Normalize line ends to LF, and also return whether any are inside quotes.
 
         Raises FallbackError if pyarrow would split or skip lines or fields differently from PostgreSQL.
         """
         quote = self._form.quote.encode()
-        inner_ends = self._form.csv and quote in data and _quotes_hold_line_ends(data, quote, self._form.delimiter)
+        quoted_newlines = self._form.csv and quote in data and _has_quoted_newlines(data, quote, self._form.delimiter)
         if self._form.line_end == "\r\n":
-            if inner_ends or not data.count(b"\r\n") == data.count(b"\r") == data.count(b"\n"):
+            if quoted_newlines or not data.count(b"\r\n") == data.count(b"\r") == data.count(b"\n"):
                 raise FallbackError
             data = data.replace(b"\r\n", b"\n")
         elif b"\r" in data:
             raise FallbackError
-        if b"\0" in data or (b"\\." in data if self._form.csv else _escaped(data, b".")):
+        if b"\0" in data or (b"\\." in data if self._form.csv else _has_escaped(data, b".")):
             raise FallbackError
         ends = np.flatnonzero(np.frombuffer(data, np.uint8) == ord("\n"))
         if (np.diff(ends, prepend=-1) == 1).any():  # an empty line
             raise FallbackError
-        return data, inner_ends
+        return data, quoted_newlines
 
     # ---- columns -----------------------------------------------------------------------------------
 
     def _column(self, column: TableColumn, text: pa.Array) -> Column:
         nulls = text.is_null().to_numpy(zero_copy_only=False) if text.null_count else None
-        values = self._quickly(column, text)
+        values = self._convert_vectorized(column, text)
         if values is None:
-            values = self._one_by_one(column, text)
+            values = self._convert_individually(column, text)
         return Column(values, nulls)
 
-    def _quickly(self, column: TableColumn, text: pa.Array) -> Any:
+    def _convert_vectorized(self, column: TableColumn, text: pa.Array) -> Any:
         """Convert a column with vectorized operations. Returns None if some values are in another format."""
         oid, typmod = column.type_oid, column.typmod
         try:
@@ -181,7 +181,7 @@ class TextReader:
                 hours = np.array([int(zone) for zone in zones.dictionary.to_pylist()], np.int64)
                 return _micros(pc.utf8_slice_codeunits(text, 0, -3)) - hours[zones.indices.to_numpy()] * _MICROS_AN_HOUR
             if oid == oids.NUMERIC and typmod >= 0:
-                return _scaled(text, typmod)
+                return _to_scaled_numeric(text, typmod)
         except pa.ArrowInvalid:
             return None
         if oid == oids.NUMERIC:
@@ -190,14 +190,14 @@ class TextReader:
             stored, left = stored_documents(text)
             if not pc.any(left).as_py():
                 return stored
-            return pc.replace_with_mask(stored, left, self._one_by_one(column, text.filter(left)))
+            return pc.replace_with_mask(stored, left, self._convert_individually(column, text.filter(left)))
         if oid == oids.TEXT or (oid == oids.VARCHAR and typmod < 0):
             return _bytes(text)
         if oid in (oids.VARCHAR, oids.BPCHAR):
-            return _limited(text, typmod, pad=oid == oids.BPCHAR, ascii=self._is_ascii)
+            return _to_bounded_text(text, typmod, pad=oid == oids.BPCHAR, ascii=self._is_ascii)
         return None
 
-    def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
+    def _convert_individually(self, column: TableColumn, text: pa.Array) -> Any:
         """Convert each value with the type's input function and assignment coercion. Raises FallbackError."""
         oid = column.type_oid
         read: Callable[[str], Any]
@@ -217,17 +217,17 @@ class TextReader:
             null, encode = b"", variable(oid).encode
         else:
             null, encode = filler(width), width.to_packed
-        fit = coercion(oid, column.typmod, explicit=False)
+        coerce = coercion(oid, column.typmod, explicit=False)
         found: list[Any] = []
         try:
             for value in fields:
                 if value is None:
                     found.append(null)
                     continue
-                made = read(value)
-                if fit is not None:
-                    made = fit(made)
-                found.append(made if encode is None else encode(made))
+                parsed = read(value)
+                if coerce is not None:
+                    parsed = coerce(parsed)
+                found.append(parsed if encode is None else encode(parsed))
         except (DatabaseError, KeyError, RecursionError) as error:
             raise FallbackError from error
         if width is None:
@@ -239,7 +239,7 @@ class TextReader:
         return np.array(found, kind)
 
 
-def _escaped(data: bytes, characters: bytes) -> bool:
+def _has_escaped(data: bytes, characters: bytes) -> bool:
     """Whether any of these characters is preceded by an unescaped backslash."""
     if not any(b"\\" + characters[at : at + 1] in data for at in range(len(characters))):
         return False
@@ -260,23 +260,23 @@ def _unescaped(text: pa.Array) -> pa.Array:
     return pc.replace_with_mask(text, escaped, pa.array(found, pa.string()))
 
 
-def _holds_hexadecimals(data: bytes) -> bool:
-    whole = np.frombuffer(data, np.uint8)
-    places = np.flatnonzero((whole | 0x20) == ord("x"))
-    return bool((whole[places - 1] == ord("0")).any())
+def _has_hex_prefix(data: bytes) -> bool:
+    buffer = np.frombuffer(data, np.uint8)
+    places = np.flatnonzero((buffer | 0x20) == ord("x"))
+    return bool((buffer[places - 1] == ord("0")).any())
 
 
-def _quotes_hold_line_ends(data: bytes, quote: bytes, delimiter: str) -> bool:
+def _has_quoted_newlines(data: bytes, quote: bytes, delimiter: str) -> bool:
     """Whether any line ends are inside quotes. Raises FallbackError unless quotes enclose only whole fields."""
-    whole = np.frombuffer(b"\n" + data + b"\n", np.uint8)
-    quotes = np.flatnonzero(whole == quote[0])
+    buffer = np.frombuffer(b"\n" + data + b"\n", np.uint8)
+    quotes = np.flatnonzero(buffer == quote[0])
     if len(quotes) % 2:
         raise FallbackError
     opening, closing = quotes[::2], quotes[1::2]
     edges = np.frombuffer(b"\r\n" + delimiter.encode() + quote, np.uint8)  # a doubled quote is an escaped quote
-    if not (np.isin(whole[opening - 1], edges).all() and np.isin(whole[closing + 1], edges).all()):
+    if not (np.isin(buffer[opening - 1], edges).all() and np.isin(buffer[closing + 1], edges).all()):
         raise FallbackError
-    ends = np.flatnonzero(whole == ord("\n"))
+    ends = np.flatnonzero(buffer == ord("\n"))
     return bool((np.searchsorted(ends, opening) != np.searchsorted(ends, closing)).any())
 
 
@@ -311,7 +311,7 @@ def _bytes(text: pa.Array) -> pa.Array:
     return (text.fill_null("") if text.null_count else text).cast(pa.binary())
 
 
-def _scaled(text: pa.Array, typmod: int) -> pa.Array | None:
+def _to_scaled_numeric(text: pa.Array, typmod: int) -> pa.Array | None:
     """Convert to stored numeric(p, s), padded to its scale. Returns None if a value needs rounding or may not fit."""
     precision, scale = precision_and_scale(typmod)
     if (
@@ -332,20 +332,20 @@ def _has_scale(text: pa.Array, precision: int, scale: int) -> bool:
     if text.null_count or not len(text):
         return False
     _, offsets, data = text.buffers()
-    places = np.frombuffer(offsets, np.int32)[text.offset : text.offset + len(text) + 1]
-    starts, ends = places[:-1], places[1:]
-    whole = np.frombuffer(data, np.uint8)
+    bounds = np.frombuffer(offsets, np.int32)[text.offset : text.offset + len(text) + 1]
+    starts, ends = bounds[:-1], bounds[1:]
+    buffer = np.frombuffer(data, np.uint8)
     digits = ends - starts - (scale + 1 if scale else 0)
     if not (digits.min() >= 1 and digits.max() <= precision - scale):
         return False
-    others = np.flatnonzero((whole[starts[0] : ends[-1]] - np.uint8(ord("0"))) > 9) + starts[0]
+    non_digits = np.flatnonzero((buffer[starts[0] : ends[-1]] - np.uint8(ord("0"))) > 9) + starts[0]
     points = ends - scale - 1 if scale else ends[:0]
-    if not (np.array_equal(others, points) and (whole[points] == ord(".")).all()):
+    if not (np.array_equal(non_digits, points) and (buffer[points] == ord(".")).all()):
         return False
-    return bool(((whole[starts] != ord("0")) | (digits == 1)).all())
+    return bool(((buffer[starts] != ord("0")) | (digits == 1)).all())
 
 
-def _limited(text: pa.Array, typmod: int, *, pad: bool, ascii: bool) -> pa.Array | None:
+def _to_bounded_text(text: pa.Array, typmod: int, *, pad: bool, ascii: bool) -> pa.Array | None:
     """Convert to varchar(n), or to blank-padded char(n). Returns None if a text is too long."""
     if typmod < 0:
         return _bytes(text)

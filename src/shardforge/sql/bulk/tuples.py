@@ -69,16 +69,16 @@ class TupleReader(TextReader):
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
         """Parse a block into columns by column id, and return them with the row count. Raises FallbackError."""
         count, _, offsets = self._frames(data)
-        whole = np.frombuffer(data + bytes(MARGIN), np.uint8)
-        places = np.frombuffer(offsets, "<i4").reshape(count, len(self._columns))
+        buffer = np.frombuffer(data + bytes(MARGIN), np.uint8)
+        field_offsets = np.frombuffer(offsets, "<i4").reshape(count, len(self._columns))
         found = {}
         for number, column in enumerate(self._columns):
-            at = places[:, number].astype(np.int64)
-            lengths = _values_at(whole, at, ">i4").astype(np.int64)
+            at = field_offsets[:, number].astype(np.int64)
+            lengths = _values_at(buffer, at, ">i4").astype(np.int64)
             nulls = lengths < 0
-            values = self._fixed(column, whole, at + 4, lengths, nulls)
+            values = self._fixed(column, buffer, at + 4, lengths, nulls)
             if values is None:
-                values = self._variable(column, bytes_at(whole, at + 4, np.maximum(lengths, 0)), nulls)
+                values = self._variable(column, bytes_at(buffer, at + 4, np.maximum(lengths, 0)), nulls)
             found[column.id] = Column(values, nulls if nulls.any() else None)
         return found, count
 
@@ -118,8 +118,8 @@ class TupleReader(TextReader):
             raise FallbackError from error
 
 
-def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
-    return np.ndarray((len(whole) - np.dtype(kind).itemsize + 1,), kind, whole, strides=(1,))[starts]
+def _values_at(buffer: _Bytes, starts: _Numbers, kind: str) -> Any:
+    return np.ndarray((len(buffer) - np.dtype(kind).itemsize + 1,), kind, buffer, strides=(1,))[starts]
 
 
 def _texts(values: pa.Array) -> pa.Array:

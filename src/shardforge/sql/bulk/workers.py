@@ -54,7 +54,7 @@ _JOBS: Final = {
 }
 """A job's module is imported on demand, because importing numpy and pyarrow takes longer than a small job."""
 _COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
-_MEMORY: Final = {
+_WORKER_ENV: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
     "OPENBLAS_NUM_THREADS": "1",  # its threads, which no job needs, would spin while numpy loads
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
@@ -82,15 +82,15 @@ class Worker(Protocol):
 
 def call_worker(worker: Worker, method: str, arguments: Sequence[Any] = (), kind: Any = None) -> Any:
     """Call a method of the worker's job, and block until it returns a result of type `kind`. Raises StorageError."""
-    answer = memoryview(worker.ask(msgspec.msgpack.encode((method, arguments))))
-    if not answer:
+    response = memoryview(worker.ask(msgspec.msgpack.encode((method, arguments))))
+    if not response:
         raise StorageError("a bulk worker process has exited", "58000")
-    if answer[0] != ord("+"):
-        raise StorageError(*msgspec.msgpack.decode(answer[1:]))
-    return msgspec.msgpack.decode(answer[1:], type=kind)
+    if response[0] != ord("+"):
+        raise StorageError(*msgspec.msgpack.decode(response[1:]))
+    return msgspec.msgpack.decode(response[1:], type=kind)
 
 
-def _reported(error: Exception) -> StorageError:
+def _to_storage_error(error: Exception) -> StorageError:
     """Classify an error as a disk fault, which the node may work around, or as a bug in the job."""
     if isinstance(error, StorageError):
         return error
@@ -112,16 +112,16 @@ class InPlace:
 
     def __init__(self) -> None:
         self.job: Any = None
-        self._calling = threading.Lock()
+        self._call_lock = threading.Lock()
         self._stopped = False
 
     def ask(self, message: bytes) -> bytes:
         """Execute a call, and return its encoded result or error."""
         try:
-            with self._calling:
+            with self._call_lock:
                 return b"" if self._stopped else b"+" + msgspec.msgpack.encode(self._result(message))
         except Exception as error:  # noqa: BLE001 - the error is reported to the node
-            reported = _reported(error)
+            reported = _to_storage_error(error)
             return b"-" + msgspec.msgpack.encode((reported.message, reported.sqlstate))
         finally:
             if self._stopped:
@@ -152,18 +152,18 @@ class InPlace:
     def stop(self) -> None:
         """Close the job. A thread cannot be interrupted, so if a call is in progress, the job is closed after it."""
         self._stopped = True
-        if self._calling.acquire(blocking=False):
+        if self._call_lock.acquire(blocking=False):
             try:
                 self._end()
             finally:
-                self._calling.release()
+                self._call_lock.release()
 
 
 class Process:
     """Runs jobs in a child process."""
 
     def __init__(self) -> None:
-        environment = {**os.environ, **_MEMORY, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
+        environment = {**os.environ, **_WORKER_ENV, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-c", _COMMAND],
             stdin=subprocess.PIPE,
@@ -174,12 +174,12 @@ class Process:
 
     def ask(self, message: bytes) -> bytes:
         """Send a message through one pipe, and read the answer from the other."""
-        out, back = self._process.stdin, self._process.stdout
-        assert out is not None, "a pipe"
-        assert back is not None, "a pipe"
+        requests, responses = self._process.stdin, self._process.stdout
+        assert requests is not None, "a pipe"
+        assert responses is not None, "a pipe"
         try:
-            _write(out, message)
-            return _read(back)
+            _write(requests, message)
+            return _read(responses)
         except OSError:
             return b""
 
@@ -326,11 +326,11 @@ class Workers:
         self._folder = folder
         self._budget = budget
         self._cleared = False
-        self._clearing = threading.Lock()
+        self._cleanup_lock = threading.Lock()
         self._idle: dict[Worker, asyncio.TimerHandle] = {}
         """The idle workers, each with the timer that stops it."""
         self._count = 0
-        self._warming = asyncio.Lock()
+        self._warm_lock = asyncio.Lock()
 
     @property
     def memory(self) -> int:
@@ -338,30 +338,30 @@ class Workers:
         return (self._count + len(self._idle)) * self._launcher.worker_bytes
 
     @property
-    def _most(self) -> int:
+    def _max_workers(self) -> int:
         """The maximum number of workers, given the free memory and the cores.
 
         It is at least one, because a row-by-row load would need more memory than one worker does.
         """
-        _, cores, each = self._launcher
-        return min(max((self.memory + self._budget.free) // each, 1), 2 * cores) if each else 2 * cores
+        _, cores, worker_bytes = self._launcher
+        return min(max((self.memory + self._budget.free) // worker_bytes, 1), 2 * cores) if worker_bytes else 2 * cores
 
     @property
     def available(self) -> bool:
         """Whether another job can begin."""
-        return self._count < self._most
+        return self._count < self._max_workers
 
     @property
     def spare(self) -> int:
         """The number of workers that one statement may take now, leaving some for other statements."""
-        return min(self._launcher.cores, max((self._most - self._count + 1) // 2, 1))
+        return min(self._launcher.cores, max((self._max_workers - self._count + 1) // 2, 1))
 
     async def take(self) -> Work:
         """Acquire a worker, and create a directory for its files."""
         self._count += 1
         try:
             folder = await self.blocking.run(self._new_folder)
-            if (worker := self._woken()) is None:
+            if (worker := self._take_idle()) is None:
                 worker = await self.blocking.run(self._launcher.start)
         except BaseException as error:
             self._count -= 1
@@ -372,13 +372,13 @@ class Workers:
 
     async def warm(self) -> None:
         """Start a worker and wait until it has loaded its libraries, in preparation for a job."""
-        async with self._warming:
+        async with self._warm_lock:
             if not self._idle and not self._count and self.setting != "rows":
                 with suppress(StorageError):  # the job itself retries, and reports the error
                     async with await self.take() as work:
                         await work.call("warm")
 
-    def _woken(self) -> Worker | None:
+    def _take_idle(self) -> Worker | None:
         """Take the most recently used live worker, so that surplus workers time out."""
         while self._idle:
             worker, timer = self._idle.popitem()
@@ -391,7 +391,7 @@ class Workers:
     def _new_folder(self) -> Path:
         if self._folder is None:
             return Path(tempfile.mkdtemp(prefix="shardforge-"))
-        with self._clearing:  # no job may create its directory while another thread removes leftovers
+        with self._cleanup_lock:  # no job may create its directory while another thread removes leftovers
             if not self._cleared:
                 shutil.rmtree(self._folder, ignore_errors=True)
                 self._cleared = True
@@ -424,5 +424,5 @@ class Workers:
 
     def close(self) -> None:
         """Stop all idle workers."""
-        while worker := self._woken():
+        while worker := self._take_idle():
             worker.stop()

@@ -49,7 +49,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchDictionary,
 )
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
-from shardforge.sql.catalog.roles import as_it_was
+from shardforge.sql.catalog.roles import with_legacy_superuser
 from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.versions import NEWEST, ClusterVersion
 
@@ -207,4 +207,4 @@ def decode_row(data: bytes) -> tuple[int, Descriptor]:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])
     except (KeyError, msgspec.DecodeError) as failure:
         raise StorageError(f"a catalog row cannot be read: {failure}", "XX001") from failure
-    return int.from_bytes(data[1:5], "big"), as_it_was(found) if isinstance(found, Role) else found
+    return int.from_bytes(data[1:5], "big"), with_legacy_superuser(found) if isinstance(found, Role) else found

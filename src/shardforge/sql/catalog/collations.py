@@ -40,33 +40,33 @@ PROVIDERS: Final = {"libc": "c", "icu": "i", "builtin": "b"}
 NEWER: Final = {963: 16, 811: 17}
 """The PostgreSQL versions that introduced `unicode` and `pg_c_utf8`, by collation oid."""
 _LIBC_LOCALE: Final = re.compile(r"(\w+)(?:\.(?i:utf-?8))?")
-_FIRST_OF_ICU: Final = 12342
+_FIRST_ICU_OID: Final = 12342
 _SUFFIX: Final = "-x-icu"
-_FIRST_OF_LIBC: Final = 7000
+_FIRST_LIBC_OID: Final = 7000
 """The first oid that we assign to libc collations. PostgreSQL 15 uses no oid between this and 9999."""
 _LIBC_ENDINGS: Final = ("", ".utf8", ".UTF-8")
-_OF_A_COUNTRY: Final = re.compile(r"([a-z]{2})(?:-[A-Z][a-z]{3})?-([A-Z]{2})")
+_COUNTRY_LOCALE: Final = re.compile(r"([a-z]{2})(?:-[A-Z][a-z]{3})?-([A-Z]{2})")
 _REFERENCE: Final = re.compile(r"(\d+):([adn]):(.*)")
 
 
 @cache
 def icu_collations() -> dict[str, tuple[int, str]]:
     """The (oid, locale) of each built-in ICU collation, by name."""
-    found = {locale + _SUFFIX: (oid, locale) for oid, locale in enumerate(pgdata.icu_locales(), _FIRST_OF_ICU)}
+    found = {locale + _SUFFIX: (oid, locale) for oid, locale in enumerate(pgdata.icu_locales(), _FIRST_ICU_OID)}
     return found | {"unicode": (963, "und")}
 
 
 @cache
 def libc_collations() -> dict[str, tuple[int, str]]:
     """The (oid, ICU locale) for each libc locale name, such as `de_DE`, `de_DE.utf8` or `de_DE.UTF-8`."""
-    found = filter(None, map(_OF_A_COUNTRY.fullmatch, pgdata.icu_locales()))
-    places = sorted({(match[1], match[2]) for match in found})
+    found = filter(None, map(_COUNTRY_LOCALE.fullmatch, pgdata.icu_locales()))
+    locales = sorted({(match[1], match[2]) for match in found})
     names = [
         (f"{language}_{country}{ending}", f"{language}-{country}")
-        for language, country in places
+        for language, country in locales
         for ending in _LIBC_ENDINGS
     ]
-    return {name: (oid, locale) for oid, (name, locale) in enumerate(names, _FIRST_OF_LIBC)}
+    return {name: (oid, locale) for oid, (name, locale) in enumerate(names, _FIRST_LIBC_OID)}
 
 
 @cache
@@ -81,7 +81,7 @@ def _oids() -> dict[str, int]:
 
 
 @cache
-def _of_types() -> dict[int, int]:
+def _type_collations() -> dict[int, int]:
     return {row.oid: row.typcollation for row in (*pgdata.types(), *pgdata.extension_types())}
 
 
@@ -97,8 +97,8 @@ def reference(oid: int, order: str, *, deterministic: bool, ascii_letters: bool)
 
 def has_ascii_letters(name: str) -> bool:
     """Whether a collation treats only ASCII characters as letters."""
-    own = _REFERENCE.fullmatch(name)
-    return name in _ASCII_CTYPES if own is None else own[2] == "a"
+    match = _REFERENCE.fullmatch(name)
+    return name in _ASCII_CTYPES if match is None else match[2] == "a"
 
 
 def own_oid(name: str) -> int:
@@ -121,9 +121,9 @@ def order_of(name: str, default: str = "") -> str:
     """The sort order of a collation. `default` is the database's sort order."""
     if name in ("", "default"):
         return default
-    own = _REFERENCE.fullmatch(name)
-    if own is not None:
-        return NONDETERMINISTIC + own[3] if own[2] == "n" else own[3]
+    match = _REFERENCE.fullmatch(name)
+    if match is not None:
+        return NONDETERMINISTIC + match[3] if match[2] == "n" else match[3]
     if name in BYTE_ORDERS:
         return ""
     return icu_collations()[name][1] if name in icu_collations() else libc_order(name) or ""
@@ -189,9 +189,9 @@ def check_extension(name: str, database: Database) -> None:
 
 def collatable(type_oid: int) -> bool:
     """Whether values of the type have a collation."""
-    return bool(_of_types().get(type_oid))
+    return bool(_type_collations().get(type_oid))
 
 
 def collation_oid(name: str, type_oid: int) -> int:
     """The oid of a column's collation. For '', the oid of the type's default collation."""
-    return own_oid(name) or _oids()[name] if name else _of_types().get(type_oid, 0)
+    return own_oid(name) or _oids()[name] if name else _type_collations().get(type_oid, 0)

@@ -88,7 +88,7 @@ class Column(msgspec.Struct, frozen=True):
         return self.not_null and not self.virtual and (constraint is None or constraint.validated)
 
     @property
-    def passes_not_null(self) -> bool:
+    def is_not_null_inherited(self) -> bool:
         """Whether the column is NOT NULL in the table's children too."""
         return self.not_null and not (self.not_null_constraint and self.not_null_constraint.no_inherit)
 

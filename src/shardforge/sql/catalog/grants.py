@@ -96,8 +96,8 @@ def as_stored(grants: tuple[Grant, ...], version: int) -> tuple[Grant, ...]:
     """The inverse of `spelled_out`. An item keeps the format of older releases if that is equivalent."""
     plain = tuple(map(_without_maintain, grants))
     return tuple(
-        old if (meant.rights, meant.options) == (grant.rights, grant.options) else replace(grant, explicit=True)
-        for grant, old, meant in zip(grants, plain, spelled_out(plain, version), strict=True)
+        old if (implied.rights, implied.options) == (grant.rights, grant.options) else replace(grant, explicit=True)
+        for grant, old, implied in zip(grants, plain, spelled_out(plain, version), strict=True)
     )
 
 

@@ -47,7 +47,7 @@ type Values = Sequence[Any]
 _VALUES_START: Final = b"\x02"
 _VALUES_END: Final = b"\x03"
 _ROUNDED_UP: Final = 1 + 1e-9
-_pack_place = struct.Struct(">II").pack
+_pack_index_id = struct.Struct(">II").pack
 
 
 class Limit(NamedTuple):
@@ -129,17 +129,17 @@ def key_columns(table: Table, index: Index) -> list[KeyColumn]:
     return [(_key_type(table, part), part.descending, part.nulls_first) for part in parts]
 
 
-def equal_places(index: Index) -> list[int]:
+def equality_positions(index: Index) -> list[int]:
     """The positions of the columns that an exclusion constraint compares with `=`."""
     rows = map(pgdata.operator_by_oid, index.exclusion)
-    return [place for place, row in enumerate(rows) if row is not None and row.oprname == "="]
+    return [position for position, row in enumerate(rows) if row is not None and row.oprname == "="]
 
 
 def guard_of(index: Index) -> Index:
     """A pseudo-index whose keys writers lock to check a deferrable key or an exclusion (`deferrable_keys`)."""
     columns = index.columns
     if index.exclusion:
-        columns = tuple(columns[place] for place in equal_places(index))
+        columns = tuple(columns[position] for position in equality_positions(index))
     return replace(index, number=index.constraint_oid, columns=columns)
 
 
@@ -151,10 +151,10 @@ def is_misplaced(table: Table, index: Index) -> bool:
     return any(part.sort_keys and part.column_id in shard_key for part in index.columns)
 
 
-def _picker(places: Sequence[int]) -> Callable[[Values], Values]:
-    if len(places) > 1:
-        return itemgetter(*places)
-    return itemgetter(slice(places[0], places[0] + 1) if places else slice(0))
+def _picker(positions: Sequence[int]) -> Callable[[Values], Values]:
+    if len(positions) > 1:
+        return itemgetter(*positions)
+    return itemgetter(slice(positions[0], positions[0] + 1) if positions else slice(0))
 
 
 def _with_key_at(place: int, key: Callable[[Any], bytes], keyed: Callable[[Values], Values], values: Values) -> Values:
@@ -192,25 +192,25 @@ class IndexSpace:
             self._keyed = keys_in(
                 [part.recorded_order for part in parts], [encoded_type(table, part) for part in parts]
             )
-        own = () if index.inverted else index.columns
-        self.regions = [region_keys(encoded_type(table, part), grouped=part.grouped) for part in own]
+        index_parts = () if index.inverted else index.columns
+        self.regions = [region_keys(encoded_type(table, part), grouped=part.grouped) for part in index_parts]
         """The region key encoder of each index column that has one."""
         self._grouped: RegionKeys | None = None
         self.placing = len(self.columns)
         """The number of leading columns that determine the bucket."""
-        for place, (part, known) in enumerate(zip(own, self.regions, strict=True)):
-            if part.grouped and known is not None:
-                self._grouped, self.placing = known, place + 1
-                self._keyed = partial(_with_key_at, place, known.key, self._keyed or tuple)
+        for position, (part, region) in enumerate(zip(index_parts, self.regions, strict=True)):
+            if part.grouped and region is not None:
+                self._grouped, self.placing = region, position + 1
+                self._keyed = partial(_with_key_at, position, region.key, self._keyed or tuple)
         ids = [] if index.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
         """The shard key's columns, if they prefix the keys."""
         self._shard_oids = shard_key_types(table, self.shard_key)
-        self._rest = [place for place, attnum in enumerate(ids) if attnum not in self.shard_key]
+        self._non_shard_positions = [position for position, attnum in enumerate(ids) if attnum not in self.shard_key]
         self._fixed: dict[tuple[int, bool], _Fixed] = {}
-        self._beginnings: dict[int, keys.KeyEncoder | None] = {}
-        self._told: frozenset[int] | None = None
+        self._prefix_encoders: dict[int, keys.KeyEncoder | None] = {}
+        self._decodable_attnums: frozenset[int] | None = None
         self.kind = "range" if table.sharding.kind == "range" else "colocated" if self.shard_key else "hash"
 
     # ---- entries ---------------------------------------------------------------------------------
@@ -232,10 +232,10 @@ class IndexSpace:
     @cached_property
     def primary_suffix(self) -> keys.KeyEncoder:
         """(primary key values) -> the suffix of a `plural_key`."""
-        encode, keyed, own = keys.key_encoder(self._primary), self._keyed, len(self.columns)
+        encode, keyed, index_width = keys.key_encoder(self._primary), self._keyed, len(self.columns)
         if keyed is None:
             return encode
-        return lambda values: encode(keyed([*[None] * own, *values])[own:])
+        return lambda values: encode(keyed([*[None] * index_width, *values])[index_width:])
 
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed
@@ -250,16 +250,16 @@ class IndexSpace:
     def _encoder_of_keyed(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         suffix = self._primary if with_primary else []
         if self.kind == "colocated":
-            rest = [*self._rest, *range(len(self.columns), len(self.columns) + len(suffix))]
+            positions = [*self._non_shard_positions, *range(len(self.columns), len(self.columns) + len(suffix))]
             all_columns = [*self.columns, *suffix]
-            encode = keys.key_encoder([all_columns[place] for place in rest])
-            return ColocatedKeys(self._shard_oids, self._number, self.index.number, rest, encode).key
+            encode = keys.key_encoder([all_columns[position] for position in positions])
+            return ColocatedKeys(self._shard_oids, self._number, self.index.number, positions, encode).key
         columns = [*self.columns, *suffix]
         if self.kind == "range":
             direct = keys.key_encoder(columns, range_prefix(self._number, self.index.number))
         elif self._grouped is not None:
-            whole = keys.key_encoder(columns)
-            return lambda values, shard: self._prefixes(values, shard)[0] + whole(values)
+            encode_all = keys.key_encoder(columns)
+            return lambda values, shard: self._prefixes(values, shard)[0] + encode_all(values)
         else:
             direct = keys.hashed_key_encoder(columns, self._number, self.index.number, len(self.columns))
         return lambda values, shard: direct(values)
@@ -295,7 +295,7 @@ class IndexSpace:
             return []
         if low is None and high is None and not not_null:  # hot path for joins, IN lists and foreign keys
             count = len(equal)
-            encode = self._beginnings[count] if count in self._beginnings else self._beginning(count)
+            encode = self._prefix_encoders[count] if count in self._prefix_encoders else self._prefix_encoder(count)
             if encode is not None:
                 start = encode(equal if self._keyed is None else self._keyed(equal))
                 return [(start, prefix_end(start))]
@@ -316,18 +316,18 @@ class IndexSpace:
         spans: list[Bounds] = []
         for stretch in each(stretches):
             start, end = stretch.behind(head, is_bytea=kind_of(oid) == "bytea", descending=descending)
-            placed = equal if stretch.placed_as is None else [*equal, stretch.placed_as]
-            spans += [(prefix + start, prefix + end) for prefix in self._prefixes(placed, shard)]
+            bucket_values = equal if stretch.placed_as is None else [*equal, stretch.placed_as]
+            spans += [(prefix + start, prefix + end) for prefix in self._prefixes(bucket_values, shard)]
         return spans
 
-    def _beginning(self, count: int) -> keys.KeyEncoder | None:
+    def _prefix_encoder(self, count: int) -> keys.KeyEncoder | None:
         """The encoder of the key prefix for `count` leading columns, or None if they do not determine a prefix."""
-        encode, own = None, len(self.columns)
-        if self.kind == "range" and count <= own:
+        encode, index_width = None, len(self.columns)
+        if self.kind == "range" and count <= index_width:
             encode = keys.key_encoder(self.columns[:count], range_prefix(self._number, self.index.number))
-        elif self.kind == "hash" and count == own and self._grouped is None:
+        elif self.kind == "hash" and count == index_width and self._grouped is None:
             encode = keys.hashed_key_encoder(self.columns, self._number, self.index.number)
-        self._beginnings[count] = encode
+        self._prefix_encoders[count] = encode
         return encode
 
     def spans_of_key(self, values: Values, shard: Values | None) -> list[Bounds]:
@@ -349,30 +349,30 @@ class IndexSpace:
 
     def _limits(self, equal: Values, low: Limit | None, high: Limit | None) -> list[tuple[Limit | None, Limit | None]]:
         """The (low, high) pairs to scan. A geometric column is keyed by width class, so it needs a pair per class."""
-        following = next((place for place in self._places(equal, limited=False) if place >= len(equal)), None)
+        following = next((position for position in self._places(equal, limited=False) if position >= len(equal)), None)
         if following is None or (low is None and high is None) or not keys.is_shape(self.columns[following][0]):
             return [(low, high)]
         low, high = low or Limit(-math.inf, True), high or Limit(math.nan, True)
-        found: list[tuple[Limit | None, Limit | None]] = []
+        pairs: list[tuple[Limit | None, Limit | None]] = []
         for number, width in enumerate(keys.width_classes(self.columns[following][0])):
             left = low.value - width * _ROUNDED_UP if low.of_right else low.value
-            found.append(
+            pairs.append(
                 (
                     Limit(keys.LeftEdge(number, left), low.inclusive),
                     Limit(keys.LeftEdge(number, high.value), high.inclusive),
                 )
             )
-        return found
+        return pairs
 
     def _places(self, equal: Values, *, limited: bool) -> Sequence[int]:
         """The positions of the columns after the key prefix. Primary key columns count only if a limit is on them."""
-        own = len(self.columns)
-        count = len(self._all) if limited and len(equal) >= own else own
-        return range(count) if self.kind != "colocated" else [*self._rest, *range(own, count)]
+        index_width = len(self.columns)
+        count = len(self._all) if limited and len(equal) >= index_width else index_width
+        return range(count) if self.kind != "colocated" else [*self._non_shard_positions, *range(index_width, count)]
 
-    def spans_of_prefix(self, equal: Values, beginning: bytes) -> list[Bounds]:
+    def spans_of_prefix(self, equal: Values, value_prefix: bytes) -> list[Bounds]:
         """The spans of entries whose leading columns equal `equal` and whose next column, a bytea, has a prefix."""
-        escaped = beginning.replace(b"\x00", b"\x00\xff")
+        escaped = value_prefix.replace(b"\x00", b"\x00\xff")
         start = keys.key_encoder(self.columns[: len(equal)])(equal) + _VALUES_START + escaped
         return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(equal, None)]
 
@@ -388,10 +388,10 @@ class IndexSpace:
             return [keys.colocated_prefix(shard, self._shard_oids, number, index)]
         if len(equal) < self.placing:
             return bucket_prefixes(number, index)
-        placed = list(equal[: self.placing])
-        if self._grouped is not None and placed[-1] is not None:
-            placed[-1] = self._grouped.group(placed[-1])
-        bucket = keys.bucket_of(placed, [oid for oid, _, _ in self.columns[: self.placing]])
+        bucket_values = list(equal[: self.placing])
+        if self._grouped is not None and bucket_values[-1] is not None:
+            bucket_values[-1] = self._grouped.group(bucket_values[-1])
+        bucket = keys.bucket_of(bucket_values, [oid for oid, _, _ in self.columns[: self.placing]])
         return [hash_prefix(bucket, number, index)]
 
     def _suffix(
@@ -399,7 +399,7 @@ class IndexSpace:
     ) -> tuple[bytes, bytes | None]:
         """The start and end of a span, relative to the key prefix. An end of None means the end of the prefix."""
         limited = low is not None or high is not None
-        pick, encode, following = self._fixed.get((len(equal), limited)) or self._fix(equal, limited=limited)
+        pick, encode, following = self._fixed.get((len(equal), limited)) or self._build_fixed(equal, limited=limited)
         base = encode(pick(equal))
         if following is None or not (limited or not_null):
             return base, prefix_end(base) if base else None
@@ -414,22 +414,22 @@ class IndexSpace:
             end = prefix_end(bound) if high.inclusive else bound
         return start, end
 
-    def _fix(self, equal: Values, *, limited: bool) -> _Fixed:
-        places = self._places(equal, limited=limited)
-        fixed = [place for place in places if place < len(equal)]
-        following = places[len(fixed)] if len(fixed) < len(places) else None
-        made = _Fixed(_picker(fixed), keys.key_encoder([self._all[place] for place in fixed]), following)
-        self._fixed[len(equal), limited] = made
-        return made
+    def _build_fixed(self, equal: Values, *, limited: bool) -> _Fixed:
+        positions = self._places(equal, limited=limited)
+        fixed = [position for position in positions if position < len(equal)]
+        following = positions[len(fixed)] if len(fixed) < len(positions) else None
+        result = _Fixed(_picker(fixed), keys.key_encoder([self._all[position] for position in fixed]), following)
+        self._fixed[len(equal), limited] = result
+        return result
 
-    def _encoded(self, place: int, limit: Limit) -> bytes:
+    def _encoded(self, position: int, limit: Limit) -> bytes:
         values: Values = [limit.value, *limit.more]
-        encode = keys.key_encoder(self._all[place : place + len(values)])
+        encode = keys.key_encoder(self._all[position : position + len(values)])
         if self._keyed is None:
             return encode(values)
         if isinstance(limit.value, Beginning):
             return encode(limit.value)[:-2]  # strip the bytea's terminator
-        return encode(self._keyed([*[None] * place, *values])[place:])
+        return encode(self._keyed([*[None] * position, *values])[position:])
 
     def whole(self) -> list[Bounds]:
         """The spans of the whole index. If colocated, they cover all colocated data, so filter with `owner`."""
@@ -457,16 +457,16 @@ class IndexSpace:
         forms = forms_of([(encoded_type(self.table, p), *column[1:]) if p.order else column for p, column in columns])
         return [(p.column_id or -1, SORT_KEY if p.order else form) for p, form in zip(parts, forms, strict=False)]
 
-    def columns_at(self) -> int:
+    def columns_offset(self) -> int:
         """The offset of the decodable columns within a key."""
         return len(hash_prefix(0, 0, 0) if self.kind == "hash" else range_prefix(0, 0))
 
     def tells(self, attnums: Iterable[int]) -> bool:
         """Whether these columns can be decoded from an entry's key or its row's key. Attnum 0 is the row's key."""
-        if self._told is None:
-            told = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
-            self._told = frozenset((0, *(attnum for attnum, _ in told if attnum > 0)))
-        return self._told.issuperset(attnums)
+        if self._decodable_attnums is None:
+            decodable = (*self.told(), *IndexSpace(self.table, self.table.indexes[0]).told())
+            self._decodable_attnums = frozenset((0, *(attnum for attnum, _ in decodable if attnum > 0)))
+        return self._decodable_attnums.issuperset(attnums)
 
     # ---- filtering colocated keys ----------------------------------------------------------------
 
@@ -478,22 +478,22 @@ class IndexSpace:
 
     def infix(self) -> bytes:
         """A byte string that all keys of this index contain, and that few other keys in a `whole` span do."""
-        return _pack_place(self._number, self.index.number) if self.kind == "colocated" else b""
+        return _pack_index_id(self._number, self.index.number) if self.kind == "colocated" else b""
 
     def owner(self) -> Callable[[bytes], bool] | None:
         """A predicate that selects this index's keys in a `whole` span, or None if no filtering is needed."""
-        place = self.place()
-        return None if place is None else owner_function(*place)
+        identity = self.place()
+        return None if identity is None else owner_function(*identity)
 
     def onward(self) -> Callable[[bytes, bool], bytes | None] | None:
         """The function with which a scan of a `whole` span seeks past other keys, or None if there are none."""
-        place = self.place()
-        return None if place is None else onward_function(*place)
+        identity = self.place()
+        return None if identity is None else onward_function(*identity)
 
     def owner_filter(self) -> bytes:
         """The remote filter that selects this index's keys (`remote_filter.terms`). Empty if none is needed."""
-        place = self.place()
-        return b"" if place is None else msgpack.encode(((), (), b"", (), (), b"", (), place))
+        identity = self.place()
+        return b"" if identity is None else msgpack.encode(((), (), b"", (), (), b"", (), identity))
 
 
 def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes, bool], bytes | None]:
@@ -503,7 +503,7 @@ def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Calla
     The given key may belong to a table with other shard key types. Keys with a common prefix are still parsed
     identically, so those of the index have their table and index numbers at the same offset.
     """
-    place = _pack_place(number, index)
+    index_id = _pack_index_id(number, index)
     steps = [shard_key_skipper(oid) for oid in shard_oids]
 
     def onward(key: bytes, reverse: bool) -> bytes | None:
@@ -513,18 +513,18 @@ def onward_function(number: int, index: int, shard_oids: Sequence[int]) -> Calla
             if not 0 <= at <= len(key):
                 return key if reverse else key + b"\x00"
         found = key[at : at + 8]
-        if found == place:
+        if found == index_id:
             return None
         if reverse:
-            return key[:at] if found < place else prefix_end(key[:at] + place)
-        return key[:at] + place if found < place else prefix_end(key[:at])
+            return key[:at] if found < index_id else prefix_end(key[:at] + index_id)
+        return key[:at] + index_id if found < index_id else prefix_end(key[:at])
 
     return onward
 
 
 def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callable[[bytes], bool]:
     """Build a predicate that tests whether a colocated key has the given table number and index number."""
-    place = _pack_place(number, index)
+    index_id = _pack_index_id(number, index)
     steps = [shard_key_skipper(oid) for oid in shard_oids]
 
     def owns(key: bytes) -> bool:
@@ -533,7 +533,7 @@ def owner_function(number: int, index: int, shard_oids: Sequence[int]) -> Callab
             at = skip(key, at)
             if at < 0:
                 return False
-        return key[at : at + 8] == place
+        return key[at : at + 8] == index_id
 
     return owns
 

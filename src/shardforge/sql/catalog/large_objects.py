@@ -96,7 +96,7 @@ def tables_of(catalog: CatalogSnapshot) -> LargeObjectTables | None:
 
 def new_tables(numbers: Iterable[int]) -> LargeObjectTables:
     """Build the two tables for a database's first large object, from `OIDS_NEEDED` new oids."""
-    metadata, of_metadata, pages, of_pages = map(TableId, numbers)
+    metadata, metadata_index, pages, pages_index = map(TableId, numbers)
     return LargeObjectTables(
         _table(
             metadata,
@@ -106,7 +106,7 @@ def new_tables(numbers: Iterable[int]) -> LargeObjectTables:
                 Column(2, "lomowner", oids.OID),
                 Column(3, "lomacl", oids.BYTEA),
             ),
-            Index(of_metadata, "pg_largeobject_metadata_oid_index", 1, (IndexColumn(1, type_oid=oids.OID),)),
+            Index(metadata_index, "pg_largeobject_metadata_oid_index", 1, (IndexColumn(1, type_oid=oids.OID),)),
         ),
         _table(
             pages,
@@ -117,7 +117,7 @@ def new_tables(numbers: Iterable[int]) -> LargeObjectTables:
                 Column(3, "data", oids.BYTEA, not_null=True),
             ),
             Index(
-                of_pages,
+                pages_index,
                 "pg_largeobject_loid_pn_index",
                 1,
                 (IndexColumn(1, type_oid=oids.OID), IndexColumn(2, type_oid=oids.INT4)),

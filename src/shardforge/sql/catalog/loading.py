@@ -71,4 +71,4 @@ def relations_changed(before: Mapping[int, CatalogSnapshot], after: Mapping[int,
         {(database, found.id): found for database, snapshot in snapshots.items() for found in snapshot.relations()}
         for snapshots in (before, after)
     )
-    return [Change("relation", *place, new.get(place)) for place in old | new if old.get(place) != new.get(place)]
+    return [Change("relation", *key, new.get(key)) for key in old | new if old.get(key) != new.get(key)]

@@ -33,7 +33,7 @@ from shardforge.sql.catalog.usertypes import base_of
 type Described = tuple[str, int, Descriptor]
 """An object's kind, database id and descriptor."""
 
-_WORDS: Final = {"relation": "table or view", "routine": "function"}
+_KIND_NAMES: Final = {"relation": "table or view", "routine": "function"}
 
 
 class Readable(NamedTuple):
@@ -46,21 +46,21 @@ class Readable(NamedTuple):
 
 def readable(found: Sequence[Described], names: Iterable[tuple[NameOf, int]]) -> Readable:
     """Build a catalog from the surviving descriptors. `names` holds the surviving (name, oid) rows."""
-    holders: dict[tuple[str, int, int], list[str]] = {}
+    names_by_object: dict[tuple[str, int, int], list[str]] = {}
     for name, oid in names:  # a table's indexes have names too
-        holders.setdefault((name.kind, name.database, oid), []).append(name.name)
+        names_by_object.setdefault((name.kind, name.database, oid), []).append(name.name)
     descriptors, unreadable = _without_unknown_types(found)
-    known = {(kind, database, described.id) for kind, database, described in descriptors}
-    made = [*_databases(descriptors, known, holders)]
-    made += _schemas(descriptors, known, holders)
+    known = {(kind, database, descriptor.id) for kind, database, descriptor in descriptors}
+    placeholders = [*_databases(descriptors, known, names_by_object)]
+    placeholders += _schemas(descriptors, known, names_by_object)
     lost: dict[int, list[str]] = {}
-    for (kind, database, oid), named in sorted(holders.items(), key=lambda item: item[1]):
+    for (kind, database, oid), named in sorted(names_by_object.items(), key=lambda item: item[1]):
         if (kind, database, oid) not in known:
-            shown = ", ".join(f'"{name}"' for name in named)
-            lost.setdefault(database, []).append(f"the definition of {_WORDS.get(kind, kind)} {shown} is lost")
+            quoted = ", ".join(f'"{name}"' for name in named)
+            lost.setdefault(database, []).append(f"the definition of {_KIND_NAMES.get(kind, kind)} {quoted} is lost")
     for database, table in unreadable:
         lost.setdefault(database, []).append(f'the definition of a type of table "{table}" is lost')
-    return Readable([*descriptors, *made], lost)
+    return Readable([*descriptors, *placeholders], lost)
 
 
 def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described], list[tuple[int, str]]]:
@@ -68,19 +68,19 @@ def _without_unknown_types(found: Sequence[Described]) -> tuple[list[Described],
 
     Returns the remaining descriptors, and the (database id, name) of each removed relation.
     """
-    types = {described.id for _, _, described in found if isinstance(described, UserType)}
+    types = {descriptor.id for _, _, descriptor in found if isinstance(descriptor, UserType)}
     types |= {domain.id for domain in INFORMATION_DOMAINS}
     kept: list[Described] = []
     unreadable = []
-    for kind, database, described in found:
-        if isinstance(described, (Table, View)):
-            used = [column.type_oid for column in described.columns if column.type_oid >= COMPOSITE_OIDS.start]
+    for kind, database, descriptor in found:
+        if isinstance(descriptor, (Table, View)):
+            used = [column.type_oid for column in descriptor.columns if column.type_oid >= COMPOSITE_OIDS.start]
             if any(base_of(oid) not in types for oid in used):
-                unreadable.append((database, described.name))
+                unreadable.append((database, descriptor.name))
                 continue
-            if isinstance(described, Table):
-                described = _without_lost_domains(described, types)
-        kept.append((kind, database, described))
+            if isinstance(descriptor, Table):
+                descriptor = _without_lost_domains(descriptor, types)
+        kept.append((kind, database, descriptor))
     return kept, unreadable
 
 
@@ -112,9 +112,9 @@ def _schemas(
     names: Mapping[tuple[str, int, int], Sequence[str]],
 ) -> Iterable[Described]:
     """Placeholders for lost schemas that readable objects belong to."""
-    needed = {(database, getattr(described, "schema_id", 0)) for _, database, described in descriptors if database}
+    needed = {(database, getattr(descriptor, "schema_id", 0)) for _, database, descriptor in descriptors if database}
     for database, oid in sorted(needed):
         if oid and oid not in SYSTEM_SCHEMAS.values() and ("schema", database, oid) not in known:
             name = names.get(("schema", database, oid))
-            made_up = "public" if oid == PUBLIC_SCHEMA else f"schema_{oid}"
-            yield "schema", database, Schema(oid, made_up if name is None else name[0], database)
+            fallback_name = "public" if oid == PUBLIC_SCHEMA else f"schema_{oid}"
+            yield "schema", database, Schema(oid, fallback_name if name is None else name[0], database)

@@ -187,10 +187,10 @@ class NamedObjects:
 
     def changed(self, changes: Iterable[tuple[int, NamedObject | None]]) -> NamedObjects:
         """Return a copy with the changes applied. A value of None removes the object."""
-        made = NamedObjects()
-        made._by_id, made._named, made._groups = self._by_id.copy(), self._named.copy(), self._groups.copy()
-        made._apply(changes)
-        return made
+        updated = NamedObjects()
+        updated._by_id, updated._named, updated._groups = self._by_id.copy(), self._named.copy(), self._groups.copy()
+        updated._apply(changes)
+        return updated
 
     def _apply(self, changes: Iterable[tuple[int, NamedObject | None]]) -> None:
         for oid, new in changes:
@@ -214,7 +214,7 @@ class NamedObjects:
         """The extended statistics of one table, oldest first."""
         return self._group(("table", table_id))
 
-    def over_expressions(self) -> list[ExtendedStatistics]:
+    def expression_statistics(self) -> list[ExtendedStatistics]:
         """The extended statistics that have expressions, oldest first."""
         return self._group("expressions")
 

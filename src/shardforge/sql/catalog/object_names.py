@@ -39,7 +39,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchMapping,
     method_of,
 )
-from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, METHOD_NAMES, OF_EXTENSIONS
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, EXTENSION_METHODS, METHOD_NAMES
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
@@ -84,7 +84,7 @@ def _system() -> NamedObjects:
     return NamedObjects(found)
 
 
-def _of_extensions(catalog: CatalogSnapshot) -> NamedObjects:
+def _extension_objects(catalog: CatalogSnapshot) -> NamedObjects:
     """The named objects that the database's extensions provide."""
     owner = catalog.extensions.owner_of(UNACCENT)
     if owner is None:
@@ -94,17 +94,17 @@ def _of_extensions(catalog: CatalogSnapshot) -> NamedObjects:
 
 
 def _sets(catalog: CatalogSnapshot) -> tuple[NamedObjects, ...]:
-    return catalog.objects, _of_extensions(catalog), _system()
+    return catalog.objects, _extension_objects(catalog), _system()
 
 
 def objects[Kind: NamedObject](catalog: CatalogSnapshot, kind: type[Kind]) -> Iterator[Kind]:
     """The database's objects of one kind."""
-    return (known for some in _sets(catalog) for known in some.of_kind(kind))
+    return (known for object_set in _sets(catalog) for known in object_set.of_kind(kind))
 
 
 def object_by_id(catalog: CatalogSnapshot, oid: int) -> NamedObject | None:
     """Look up an object by oid."""
-    return next((found for some in _sets(catalog) if (found := some.get(oid)) is not None), None)
+    return next((found for object_set in _sets(catalog) if (found := object_set.get(oid)) is not None), None)
 
 
 def find_object[Kind: NamedObject](
@@ -119,11 +119,11 @@ def find_object[Kind: NamedObject](
     if kind in (Publication, Subscription):
         return catalog.objects.named(kind, 0, name)
     if schema is not None:
-        places = [catalog.schema_for_lookup(schema, search_path)]
+        schemas = [catalog.schema_for_lookup(schema, search_path)]
     else:
         path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
-        places = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
-    found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name, method))]
+        schemas = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
+    found = [one for place in schemas for some in _sets(catalog) if (one := some.named(kind, place.id, name, method))]
     # A user's collation wins over a built-in one added after PostgreSQL 15.
     return min(found, key=lambda one: one.id in NEWER, default=None)
 
@@ -151,7 +151,7 @@ def object_named[Kind: NamedObject](
 
 def require_method(catalog: CatalogSnapshot, method: str) -> None:
     """Raises: 42704 unless the index access method exists in the database."""
-    source = OF_EXTENSIONS.get(method)
+    source = EXTENSION_METHODS.get(method)
     if method not in ACCESS_METHODS or (source is not None and catalog.extensions.named(source) is None):
         raise QueryError(f'access method "{method}" does not exist', "42704")
 
@@ -171,7 +171,7 @@ def own_class(
     return found if found is not None and found.id >= FIRST_USER_OID else None
 
 
-def refuse_own_class(catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]) -> None:
+def reject_user_class(catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]) -> None:
     """Raises: 0A000 for a user-defined operator class. Keys are compared bytewise, so it cannot define their order."""
     if (found := own_class(catalog, method, names, search_path)) is not None:
         hint = "User-defined operator classes can be used only in PARTITION BY HASH."

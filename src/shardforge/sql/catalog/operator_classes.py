@@ -31,7 +31,7 @@ ACCESS_METHODS: Final = {
     "bloom": 15892,
 }
 METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()}
-OF_EXTENSIONS: Final = {"ivfflat": "vector", "hnsw": "vector", "bloom": "bloom"}
+EXTENSION_METHODS: Final = {"ivfflat": "vector", "hnsw": "vector", "bloom": "bloom"}
 """Access methods that extensions provide, with the name of the extension."""
 ANYARRAY, ANYENUM, ANYRANGE, ANYMULTIRANGE, RECORD = 2277, 3500, 3831, 4537, 2249
 _STORED_ALIKE: Final = {1043: 25, 650: 869}
@@ -49,7 +49,7 @@ def _classes(method: str) -> tuple[OpclassRow, ...]:
     return tuple(row for row in pgdata.opclasses() if row.opcmethod == ACCESS_METHODS[method])
 
 
-def _accepted(type_oid: int) -> tuple[int, ...]:
+def _accepted_input_types(type_oid: int) -> tuple[int, ...]:
     """The input types of the operator classes that accept a type, starting with the type itself."""
     known = find_type(type_oid)
     general = 0
@@ -64,14 +64,14 @@ def _accepted(type_oid: int) -> tuple[int, ...]:
     return tuple(filter(None, (type_oid, _STORED_ALIKE.get(type_oid), general)))
 
 
-def accepts(wanted: int, type_oid: int) -> bool:
-    """Whether a class or function for the type `wanted` accepts values of `type_oid` without conversion."""
-    return wanted in _accepted(type_oid)
+def accepts(input_type: int, type_oid: int) -> bool:
+    """Whether a class or function for the type `input_type` accepts values of `type_oid` without conversion."""
+    return input_type in _accepted_input_types(type_oid)
 
 
 def default_class(method: str, type_oid: int, sources: frozenset[str] = EVERY) -> OpclassRow | None:
     """The default class for an index column of a type. `sources` lists the available extensions."""
-    for accepted in _accepted(type_oid):
+    for accepted in _accepted_input_types(type_oid):
         for row in _classes(method):
             if row.opcdefault and row.opcintype == accepted and row.extension in sources:
                 return row
@@ -83,24 +83,24 @@ def class_named(method: str, name: str, type_oid: int, sources: frozenset[str] =
     named = [row for row in _classes(method) if row.opcname == name and row.extension in sources]
     if not named:
         raise QueryError(f'operator class "{name}" does not exist for access method "{method}"', "42704")
-    found = next((row for row in named if row.opcintype in _accepted(type_oid)), None)
+    found = next((row for row in named if row.opcintype in _accepted_input_types(type_oid)), None)
     if found is None:
         raise QueryError(f'operator class "{name}" does not accept data type {format_type(type_oid, None)}', "42804")
     return found
 
 
-def type_taken(method: str, name: str, type_oid: int, sources: frozenset[str]) -> int:
+def class_input_type(method: str, name: str, type_oid: int, sources: frozenset[str]) -> int:
     """The type to which a column must be cast for the named class, or else a default class, to accept it.
 
     This is `type_oid` itself unless an implicit binary cast is needed, such as from citext to text.
     """
     rows = [row for row in _classes(method) if (row.opcname == name if name else row.opcdefault)]
     inputs = {row.opcintype for row in rows if row.extension in sources}
-    if not inputs.isdisjoint(_accepted(type_oid)):
+    if not inputs.isdisjoint(_accepted_input_types(type_oid)):
         return type_oid
-    casts = (pgdata.casts().get((type_oid, wanted)) for wanted in inputs)
-    free = [cast.casttarget for cast in casts if cast and (cast.castcontext, cast.castmethod) == ("i", "b")]
-    return min(free, default=type_oid)  # text is the preferred type, and has the lowest oid
+    casts = (pgdata.casts().get((type_oid, input_type)) for input_type in inputs)
+    binary_casts = [cast.casttarget for cast in casts if cast and (cast.castcontext, cast.castmethod) == ("i", "b")]
+    return min(binary_casts, default=type_oid)  # text is the preferred type, and has the lowest oid
 
 
 def class_of(method: str, part: IndexColumn) -> OpclassRow | None:

@@ -142,7 +142,7 @@ class PartitionMap:
             for column in partitioning.columns
         ]
         self._types = [column.type_oid for column in columns]
-        self._hashed_by_caller = [place for place, column in enumerate(partitioning.columns) if column.own_class]
+        self._hashed_by_caller = [position for position, column in enumerate(partitioning.columns) if column.own_class]
         self.orders = [column.recorded_order for column in columns]
         self._encode = bound_encoder(columns) if self._strategy != HASH else None
         self.default: int | None = None
@@ -152,7 +152,7 @@ class PartitionMap:
         self._bounds = dict(sorted(partitions, key=lambda pair: bound_order(pair[1])))
         self.names = tuple(self._bounds)
         """All partitions, in scan order."""
-        self._places = {name: place for place, name in enumerate(self.names)}
+        self._places = {name: position for position, name in enumerate(self.names)}
         ranges: list[tuple[bytes, bytes, int]] = []
         for name, bound in self._bounds.items():
             if bound.default:
@@ -193,9 +193,9 @@ class PartitionMap:
         if self._strategy == LIST:
             return self._listed.get(key, self.default)
         if None not in values:
-            place = bisect_right(self._lowers, key) - 1
-            if place >= 0 and key < self._ranges[place][1]:
-                return self._ranges[place][2]
+            position = bisect_right(self._lowers, key) - 1
+            if position >= 0 and key < self._ranges[position][1]:
+                return self._ranges[position][2]
         return self.default
 
     def holders(self, tests: Sequence[Test], values: Sequence[Any]) -> Iterable[int]:
@@ -205,7 +205,7 @@ class PartitionMap:
         returned.
         """
         equal: dict[int, list[Any]] = {}
-        first, behind = 0, len(self._ranges)
+        first, end = 0, len(self._ranges)
         for test, value in zip(tests, values, strict=True):
             items = [item for item in (value if test.many and value is not None else [value]) if item is not None]
             if not items:
@@ -214,14 +214,14 @@ class PartitionMap:
                 equal[test.column] = items
             if test.column == 0 and self._first is not None:
                 spans = [self._span(test.strategy, self._first([item])) for item in each(items)]
-                first, behind = max(first, min(low for low, _ in spans)), min(behind, max(high for _, high in spans))
-        lists = [equal[place] for place in sorted(equal)]
+                first, end = max(first, min(low for low, _ in spans)), min(end, max(high for _, high in spans))
+        lists = [equal[position] for position in sorted(equal)]
         if len(lists) == len(self._types) and prod(map(len, lists)) <= max(len(self.names), *map(len, lists)):
             return {name for key in each(list(product(*lists))) if (name := self._holder(key)) is not None}
         if self._first is None or all(test.column for test in tests):
             return self.names
-        spans = [self._span(EQUAL, self._first([item])) for item in each(equal[0])] if 0 in equal else [(first, behind)]
-        found = {name for low, high in spans for _, _, name in self._ranges[max(low, first) : min(high, behind)]}
+        spans = [self._span(EQUAL, self._first([item])) for item in each(equal[0])] if 0 in equal else [(first, end)]
+        found = {name for low, high in spans for _, _, name in self._ranges[max(low, first) : min(high, end)]}
         return found if self.default is None else found | {self.default}
 
     def _span(self, strategy: int, key: bytes) -> tuple[int, int]:
@@ -245,13 +245,13 @@ class PartitionMap:
                 equal[test.column] = value
             if test.column == 0 and self._first is not None and name != self.default:
                 found = [item for item in value if item is not None] if test.many else [value]
-                if not any(self._reaches(name, test.strategy, self._first([item])) for item in found):
+                if not any(self._may_match(name, test.strategy, self._first([item])) for item in found):
                     return False
         if len(equal) < len(self._types):
             return True
-        return self._holder([equal[place] for place in range(len(self._types))]) == name
+        return self._holder([equal[position] for position in range(len(self._types))]) == name
 
-    def _reaches(self, name: int, strategy: int, key: bytes) -> bool:
+    def _may_match(self, name: int, strategy: int, key: bytes) -> bool:
         """Whether the partition may hold a row whose first key column compares with `key` as `strategy` requires."""
         bound = self._bounds[name]
         if self._strategy == LIST:

@@ -44,20 +44,20 @@ class Parts:
         """The first of each column's `sequences`."""
         sources: tuple[SharedMap[int, Any], ...] = (relations, types)
         self._sources: tuple[SharedMap[int, Any], ...] = sources
-        gone: list[_Object] = []
-        come: list[_Object] = [] if other else list(INFORMATION_DOMAINS)
+        removed: list[_Object] = []
+        added: list[_Object] = [] if other else list(INFORMATION_DOMAINS)
         before: tuple[SharedMap[int, Any], ...] = other._sources if other else (SharedMap(), SharedMap())
         for old, new in zip(before, sources, strict=True):
             changed = new.changed_keys(old)
-            gone += [one for one in map(old.get, changed) if isinstance(one, _Object)]
-            come += [one for one in map(new.get, changed) if isinstance(one, _Object)]
-        for holder in gone:
+            removed += [one for one in map(old.get, changed) if isinstance(one, _Object)]
+            added += [one for one in map(new.get, changed) if isinstance(one, _Object)]
+        for holder in removed:
             for entries, oid, _ in self._entries(holder):
                 entries.discard(oid)
-        for holder in come:
+        for holder in added:
             for entries, oid, entry in self._entries(holder):
                 entries[oid] = entry
-        self._place_sequences([one for one in (*gone, *come) if isinstance(one, Sequence)], relations)
+        self._reindex_sequences([one for one in (*removed, *added) if isinstance(one, Sequence)], relations)
 
     def _entries(self, holder: _Object) -> Iterator[tuple[SharedMap[int, Any], int, object]]:
         """The map, the key and the value of each part of an object."""
@@ -71,7 +71,7 @@ class Parts:
                 yield from ((self.constraints, oid, (holder, one)) for oid, one in _constraints(holder))
                 yield from ((self.not_nulls, column_oid(holder.id, c.id), holder) for c in holder.columns if c.not_null)
 
-    def _place_sequences(self, changed: list[Sequence], relations: Mapping[int, object]) -> None:
+    def _reindex_sequences(self, changed: list[Sequence], relations: Mapping[int, object]) -> None:
         """Update the entries of the columns that own or used to own these sequences."""
         for sequence in changed:
             column = sequence.owned_by

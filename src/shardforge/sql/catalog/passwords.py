@@ -83,7 +83,7 @@ def secret_of(password: str) -> str:
 
 
 @lru_cache(maxsize=256)
-def _moment(text: str) -> int | None:
+def _parse_timestamp(text: str) -> int | None:
     try:
         value: int = input_function(TIMESTAMPTZ.oid, STORED_TEXT)(text)
     except QueryError:  # stored by a release that did not validate it
@@ -91,14 +91,14 @@ def _moment(text: str) -> int | None:
     return value
 
 
-def utc_text(moment: int) -> str:
+def utc_text(timestamp: int) -> str:
     """Format a timestamp, in microseconds since 2000, as it is stored."""
-    return output_function(TIMESTAMPTZ.oid, STORED_TEXT)(moment)
+    return output_function(TIMESTAMPTZ.oid, STORED_TEXT)(timestamp)
 
 
 def valid_until(role: Role) -> int | None:
     """The expiry of a role's password, in microseconds since 2000, or None if it never expires."""
-    return None if role.valid_until is None else _moment(role.valid_until)
+    return None if role.valid_until is None else _parse_timestamp(role.valid_until)
 
 
 def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
@@ -112,7 +112,7 @@ def usable_verifier(role: Role | None, wall_us: int) -> Verifier | None:
 # ---- values derived from the cluster's login key -------------------------------------------------------
 
 
-def unknown_verifier(user: str, key: bytes) -> Verifier:
+def mock_verifier(user: str, key: bytes) -> Verifier:
     """A mock verifier for an unknown user or a role without a password, so that login does not reveal which exist.
 
     Its salt is derived from the name and the cluster's secret `key`, so it is the same on every attempt, like a real
@@ -122,7 +122,7 @@ def unknown_verifier(user: str, key: bytes) -> Verifier:
 
 
 async def login_key(coordinator: Coordinator, *, writes: bool) -> bytes:
-    """Return the cluster's secret key for `unknown_verifier`, creating it on first use.
+    """Return the cluster's secret key for `mock_verifier`, creating it on first use.
 
     If no key is stored and `writes` is false (the node is read-only), returns a random key without storing it.
     """

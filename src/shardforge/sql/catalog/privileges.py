@@ -64,7 +64,7 @@ PUBLIC_RIGHTS: Final = {kind: DEFAULTS[other][0] for kind, other in _KINDS_OF_DE
 COLUMN_RIGHTS: Final = "arwx"
 OPEN_SCHEMAS: Final = ("public", "pg_catalog", "information_schema")
 """The schemas of a new database, which all roles may use."""
-_MET_MAX: Final = 1000
+_PASSED_CACHE_MAX: Final = 1000
 
 _KINDS: Final[dict[type, tuple[str, str]]] = {
     Table: ("r", "table"),
@@ -93,7 +93,7 @@ def kind_of(found: Securable) -> str:
     return _KINDS[type(found)][0]
 
 
-def word_of(found: Owned) -> str:
+def kind_name(found: Owned) -> str:
     """The word for an object's kind in messages."""
     if isinstance(found, Table) and found.query is not None:
         return "materialized view"
@@ -126,7 +126,7 @@ def grants_of(found: Securable) -> tuple[Grant, ...]:
     return defaults(kind_of(found), found.owner)
 
 
-def _united(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
+def _granted_rights(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
     return {letter for grant in grants if not grant.grantee or grant.grantee in roles for letter in grant.rights}
 
 
@@ -160,7 +160,7 @@ def roles_named(descriptor: Descriptor) -> set[int]:
 
 def rights_of(found: Securable, roles: Set[int]) -> set[str]:
     """The combined rights of these roles on an object."""
-    rights = _united(grants_of(found), roles)
+    rights = _granted_rights(grants_of(found), roles)
     if READ_ALL_DATA in roles or WRITE_ALL_DATA in roles:
         if isinstance(found, Schema):
             rights.add("U")
@@ -174,12 +174,12 @@ def may_maintain(catalog: CatalogSnapshot, found: Securable, roles: Set[int]) ->
     version = catalog.database.postgresql_version
     if MAINTAIN_ALL in roles or (version < MAINTAIN_SINCE and found.owner in roles):
         return True
-    return MAINTAIN in _united(spelled_out(grants_of(found), version), roles)
+    return MAINTAIN in _granted_rights(spelled_out(grants_of(found), version), roles)
 
 
 def column_rights(found: Table | View, attnum: int, roles: Set[int]) -> set[str]:
     """The rights granted to these roles on one column."""
-    return _united(found.column_acls.get(attnum, ()), roles)
+    return _granted_rights(found.column_acls.get(attnum, ()), roles)
 
 
 def options_of(found: Securable, roles: Set[int], grants: Iterable[Grant] | None = None) -> set[str]:
@@ -227,7 +227,7 @@ class Need(NamedTuple):
 
 def denied(found: Securable, name: str = "") -> QueryError:
     """The 42501 error for a missing privilege."""
-    word = "aggregate" if isinstance(found, Routine) and found.kind == "a" else word_of(found)
+    word = "aggregate" if isinstance(found, Routine) and found.kind == "a" else kind_name(found)
     return QueryError(f"permission denied for {word} {name or found.name}", "42501")
 
 
@@ -257,7 +257,7 @@ class Access:
             self._check(need)
         if self.present is not None:
             self.present.check(needs)
-        if len(self._met) >= _MET_MAX:
+        if len(self._met) >= _PASSED_CACHE_MAX:
             self._met.clear()
         self._met[id(needs)] = needs
 
@@ -295,8 +295,8 @@ class Access:
             return False
         # Older releases did not remove the privileges of dropped columns.
         live = found.column_acls.keys() - {column.id for column in found.columns if column.dropped}
-        having = {attnum for attnum in live if need.right in column_rights(found, attnum, self.roles)}
-        return need.columns <= having if need.columns else bool(having)
+        granted = {attnum for attnum in live if need.right in column_rights(found, attnum, self.roles)}
+        return need.columns <= granted if need.columns else bool(granted)
 
     def has(self, found: Securable, rights: str) -> bool:
         """Whether the role has one of these rights on the whole object."""
@@ -310,7 +310,7 @@ class Access:
     def require(self, found: Securable, right: str) -> None:
         """Raises: 42501 unless the role has one of these rights on the whole object."""
         if not self.has(found, right):
-            raise denied(found, self._shown(found) if isinstance(found, UserType) else "")
+            raise denied(found, self._display_name(found) if isinstance(found, UserType) else "")
 
     def maintains(self, found: Securable) -> bool:
         """Whether the role may VACUUM, ANALYZE, REINDEX, CLUSTER, REFRESH and LOCK a relation."""
@@ -319,9 +319,9 @@ class Access:
     def require_maintain(self, found: Securable, index: str = "") -> None:
         """Raises: 42501 unless the role has MAINTAIN on the relation. The message names `index`, if given."""
         if not self.maintains(found):
-            known = self.catalog.database.postgresql_version >= MAINTAIN_SINCE
-            what = f"index {index}" if index else f"{word_of(found)} {found.name}"
-            raise QueryError(f"permission denied for {what}" if known else f"must be owner of {what}", "42501")
+            has_maintain = self.catalog.database.postgresql_version >= MAINTAIN_SINCE
+            what = f"index {index}" if index else f"{kind_name(found)} {found.name}"
+            raise QueryError(f"permission denied for {what}" if has_maintain else f"must be owner of {what}", "42501")
 
     def owns(self, found: Owned) -> bool:
         """Whether the role is the object's owner, or has its rights."""
@@ -330,9 +330,9 @@ class Access:
     def require_owner(self, found: Owned) -> None:
         """Raises: 42501 unless the role has the privileges of the object's owner."""
         if not self.owns(found):
-            raise QueryError(f"must be owner of {word_of(found)} {self._shown(found)}", "42501")
+            raise QueryError(f"must be owner of {kind_name(found)} {self._display_name(found)}", "42501")
 
-    def _shown(self, found: Owned) -> str:
+    def _display_name(self, found: Owned) -> str:
         """An object's name for messages. Functions and types outside the search path are schema-qualified."""
         schema = self.catalog.schema_by_id(found.schema_id) if isinstance(found, Routine | UserType) else None
         return found.name if schema is None or schema.name in self.path else f"{schema.name}.{found.name}"
@@ -345,7 +345,7 @@ def access_of(catalog: CatalogSnapshot, role: Role | None) -> Access | None:
     return None if role.superuser else Access(catalog, role, memberships(catalog, role, inherited=True))
 
 
-def at_both_times(catalog: CatalogSnapshot, then: Access | None, now: Access | None) -> Access | None:
+def intersect_access(catalog: CatalogSnapshot, then: Access | None, now: Access | None) -> Access | None:
     """The privileges that a role had in the older `catalog` and still has now."""
     if now is None:
         return then

@@ -70,20 +70,20 @@ class Purger:
         self._catalog = catalog
         self._store = store
         self._wanted = catalog.purge_wanted
-        store.membership.calls.answer(BUILDING, self._building)
-        store.membership.calls.answer(WANTED, lambda _sender, _: self._want())
+        store.membership.calls.answer(BUILDING, self._markers_in_use)
+        store.membership.calls.answer(WANTED, lambda _sender, _: self._request_purge())
         store.protected_timestamps.ended.append(self._wanted.set)
-        catalog.listeners.append(self._installed)
+        catalog.listeners.append(self._on_catalog_change)
         catalog.peers.on_death.append(lambda _dead: self._wanted.set())
 
-    async def _want(self) -> None:
+    async def _request_purge(self) -> None:
         self._wanted.set()
 
-    def _installed(self, revision: Revision) -> None:
+    def _on_catalog_change(self, revision: Revision) -> None:
         if revision.changes and self._store.controls:
             self._wanted.set()
 
-    async def _building(self, _sender: int = 0, _: None = None) -> list[bytes]:
+    async def _markers_in_use(self, _sender: int = 0, _: None = None) -> list[bytes]:
         """The keys of the markers whose storage a running transaction of this process is still filling."""
         building = self._catalog.building
         for key in [key for key, owner in building.items() if not (owner.is_open or owner.undecided)]:
@@ -92,14 +92,14 @@ class Purger:
 
     def start(self, owner: Tasks) -> None:
         """Start the job that purges on request. A new controller resumes its predecessor's unfinished work."""
-        self._store.start(Job("purge takeover", Lifetime.CONTROLLER, self._want, None))
+        self._store.start(Job("purge takeover", Lifetime.CONTROLLER, self._request_purge, None))
         _ = self._store.host.jobs.start(Job("purge", Lifetime.INCARNATION, self.run, self._wanted.wait), owner)
 
     async def run(self) -> None:
         """Purge, or ask the controller to."""
         self._wanted.clear()
         if not self._store.controls:
-            await self._building()
+            await self._markers_in_use()
             await self._store.membership.calls.to_controller(WANTED, None)
             await self._catalog.peers.clock.sleep(0)  # this process may still consider itself the controller
         elif await self.purge(PAUSE_SECONDS):
@@ -113,21 +113,21 @@ class Purger:
         """
         coordinator, peers = self._catalog.coordinator, self._catalog.peers
         markers, horizon = await _markers(coordinator)
-        spared = set(await self._building())
+        in_use = set(await self._markers_in_use())
         if not markers:
             return 0
-        spared.update(*(await peers.ask(BUILDING, None)).values())
+        in_use.update(*(await peers.ask(BUILDING, None)).values())
         await peers.clock.sleep(pause_seconds)
-        held_from, removed = await self._store.protected_timestamps.oldest(INFINITY), 0
-        if any(key in spared for key, _ in markers):
+        oldest_protected, removed = await self._store.protected_timestamps.oldest(INFINITY), 0
+        if any(key in in_use for key, _ in markers):
             self._wanted.set()
         for first in range(0, len(markers), _TABLES_AT_ONCE):
             due: dict[bytes, list[IndexSpace]] = {}
             for key, dropped in markers[first : first + _TABLES_AT_ONCE]:
-                if key not in spared:
+                if key not in in_use:
                     # Read the marker again: the DDL that wrote it may have just committed and deleted it.
-                    placed, marker = await coordinator.newest(key)
-                    if marker is not None and placed <= held_from:
+                    written_at, marker = await coordinator.newest(key)
+                    if marker is not None and written_at <= oldest_protected:
                         due[key] = list(spaces_of(dropped))
             removed += await _remove(coordinator, due, horizon, _KEYS_A_ROUND - removed)
             if removed >= _KEYS_A_ROUND:
@@ -146,7 +146,7 @@ async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], 
     for key, spaces in due.items():
         for space in spaces:
             if space.place() is not None:
-                removed += await _remove_among_others(coordinator, space, limit - removed)
+                removed += await _remove_interleaved(coordinator, space, limit - removed)
         if removed >= limit:
             break
         done.append(key)
@@ -175,7 +175,7 @@ def _decoded(rows: Collection[tuple[bytes, bytes]]) -> list[tuple[bytes, codec.D
     return [(key, codec.decode_dropped(value)) for key, value in each(rows)]
 
 
-async def _remove_among_others(coordinator: Coordinator, space: IndexSpace, limit: int) -> int:
+async def _remove_interleaved(coordinator: Coordinator, space: IndexSpace, limit: int) -> int:
     removed, start = 0, b""
     while removed < limit and (keys := await _keys(coordinator, space, start)):
         await _delete(coordinator, keys)

@@ -19,7 +19,7 @@ class Referrers:
     __slots__ = ("_users", "objects")
 
     def __init__(
-        self, named: Callable[[Any], Iterable[object]], objects: SharedMap[int, Any], other: Referrers | None
+        self, references_of: Callable[[Any], Iterable[object]], objects: SharedMap[int, Any], other: Referrers | None
     ) -> None:
         """`other` is the index of another snapshot. Only the objects that differ from that snapshot's are read."""
         self.objects = objects
@@ -27,7 +27,7 @@ class Referrers:
         before: SharedMap[int, Any] = other.objects if other else SharedMap()
         for oid in objects.changed_keys(before):
             yield_point()
-            old, new = (named(some[oid]) if oid in some else () for some in (before, objects))
+            old, new = (references_of(snapshot[oid]) if oid in snapshot else () for snapshot in (before, objects))
             move_member(self._users, oid, old, new)
 
     def of(self, keys: Iterable[object]) -> list[Any]:

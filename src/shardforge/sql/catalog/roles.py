@@ -92,21 +92,21 @@ def memberships(catalog: CatalogSnapshot, role: Role, *, inherited: bool) -> fro
     return _reached(catalog, role, inherits if inherited else None)
 
 
-def _reached(catalog: CatalogSnapshot, role: Role, passes: Callable[[Role, int], bool] | None) -> frozenset[int]:
+def _reached(catalog: CatalogSnapshot, role: Role, follows: Callable[[Role, int], bool] | None) -> frozenset[int]:
     found: set[int] = set()
-    waiting = [role.id]
-    while waiting:
-        oid = waiting.pop()
+    pending = [role.id]
+    while pending:
+        oid = pending.pop()
         known = catalog.role_by_id(oid)
         if known is None or oid in found:
             continue
         found.add(oid)
         if oid == catalog.database.owner:
-            waiting.append(DATABASE_OWNER)
-        if passes is None or (known.inherit and not known.memberships):
-            waiting += known.member_of
+            pending.append(DATABASE_OWNER)
+        if follows is None or (known.inherit and not known.memberships):
+            pending += known.member_of
         else:
-            waiting += [group for group in known.member_of if passes(known, group)]
+            pending += [group for group in known.member_of if follows(known, group)]
     return frozenset(found)
 
 
@@ -121,7 +121,7 @@ def administers(catalog: CatalogSnapshot, role: Role, group: Role) -> bool:
     return role.superuser or any(member is not None and group.id in member.admin_of for member in members)
 
 
-def as_it_was(role: Role) -> Role:
+def with_legacy_superuser(role: Role) -> Role:
     """Return a role as a superuser if it is a login role stored by a release without privilege checks.
 
     Such a role was unrestricted in that release. Other roles are returned unchanged.

@@ -60,9 +60,9 @@ def row_of(routine: Routine, *, declared: bool = False) -> pgdata.ProcRow:
         return parameter.declared if declared else parameter.type_oid
 
     parameters = routine.parameters
-    given = inputs(routine) if routine.kind != "p" else parameters  # CALL also passes OUT parameters
-    every = any(p.mode != "i" for p in parameters)
-    variadic = next((p for p in given if p.mode == "v"), None)
+    arguments = inputs(routine) if routine.kind != "p" else parameters  # CALL also passes OUT parameters
+    has_modes = any(p.mode != "i" for p in parameters)
+    variadic = next((p for p in arguments if p.mode == "v"), None)
     named = any(p.name for p in parameters)
     return pgdata.ProcRow(
         oid=routine.id,
@@ -75,11 +75,11 @@ def row_of(routine: Routine, *, declared: bool = False) -> pgdata.ProcRow:
         provolatile=routine.volatility,
         provariadic=0 if variadic is None else _element(variadic.type_oid),
         prorettype=(routine.result_domain or routine.result_type) if declared else routine.result_type,
-        proargtypes=tuple(map(type_of, given)),
-        proallargtypes=tuple(map(type_of, parameters)) if every else (),
-        proargmodes=tuple(p.mode for p in parameters) if every else (),
+        proargtypes=tuple(map(type_of, arguments)),
+        proallargtypes=tuple(map(type_of, parameters)) if has_modes else (),
+        proargmodes=tuple(p.mode for p in parameters) if has_modes else (),
         proargnames=tuple(p.name for p in parameters) if named else (),
-        defaults=tuple(p.default for p in given if p.default is not None),
+        defaults=tuple(p.default for p in arguments if p.default is not None),
     )
 
 

@@ -101,8 +101,8 @@ class SequenceState:
 
     def take_replayed(self, sequence: Sequence) -> int | None:
         """The next value to reuse, or None if there is none or the sequence has been altered since."""
-        waiting = self.replayed.get(sequence.id)
-        return waiting.pop()[1] if waiting and waiting[-1][0] == sequence else None
+        queued = self.replayed.get(sequence.id)
+        return queued.pop()[1] if queued and queued[-1][0] == sequence else None
 
     def forget(self) -> None:
         """DISCARD SEQUENCES: forget currval and lastval."""

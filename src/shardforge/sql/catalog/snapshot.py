@@ -403,19 +403,19 @@ class CatalogSnapshot:
         """
         return self._referrers(named, self.relations_by_id).of(keys)
 
-    def types_referring(self, keys: Iterable[object], named: Named[UserType]) -> list[UserType]:
+    def types_referring(self, keys: Iterable[object], keys_of: Named[UserType]) -> list[UserType]:
         """As `referring`, for types."""
-        return self._referrers(named, self.user_types.by_id).of(keys)
+        return self._referrers(keys_of, self.user_types.by_id).of(keys)
 
-    def routines_referring(self, keys: Iterable[object], named: Named[Known]) -> list[Routine]:
+    def routines_referring(self, keys: Iterable[object], keys_of: Named[Known]) -> list[Routine]:
         """As `referring`, for user-defined routines."""
-        found: list[Known] = self._referrers(named, self.routines.by_id).of(keys)
+        found: list[Known] = self._referrers(keys_of, self.routines.by_id).of(keys)
         return [known.routine for known in found if known.routine.id >= FIRST_USER_OID]
 
-    def _referrers(self, named: Named[Any], objects: SharedMap[int, Any]) -> Referrers:
-        found: Referrers | None = self.derived.get(named)
+    def _referrers(self, keys_of: Named[Any], objects: SharedMap[int, Any]) -> Referrers:
+        found: Referrers | None = self.derived.get(keys_of)
         if found is None or found.objects is not objects:
-            found = self.derived[named] = Referrers(named, objects, found)
+            found = self.derived[keys_of] = Referrers(keys_of, objects, found)
         return found
 
     def triggered(self) -> Iterator[Table | View]:
@@ -449,9 +449,9 @@ class CatalogSnapshot:
 
     def row_type(self, oid: int) -> Table | View | CompositeType | None:
         """The composite type with this oid, or the relation that has it as its row type."""
-        own = self.user_types.get(oid) if is_composite(oid) else None
-        if isinstance(own, CompositeType):
-            return own
+        user_defined = self.user_types.get(oid) if is_composite(oid) else None
+        if isinstance(user_defined, CompositeType):
+            return user_defined
         found = self._row_types.get(oid)
         return found if isinstance(found, (Table, View)) else None
 
@@ -505,9 +505,9 @@ class CatalogSnapshot:
         return inside | {INFORMATION} if any(schema.name == INFORMATION for schema in found) else inside
 
     def _type_in(self, schema: Schema, name: str) -> int:
-        own = self.user_types.named(schema.id, name)
-        if own:
-            return own
+        type_oid = self.user_types.named(schema.id, name)
+        if type_oid:
+            return type_oid
         relation = self._by_name.get((schema.id, name))
         if isinstance(relation, (Table, View)):
             return relation.type_oid
@@ -563,10 +563,10 @@ class CatalogSnapshot:
 
         All other temporary schemas are removed.
         """
-        own = f"{TEMPORARY_PREFIX}{session_id}"
+        temp_schema = f"{TEMPORARY_PREFIX}{session_id}"
         path = [name for name in search_path if not name.startswith(TEMPORARY_PREFIX)]
-        if own in self._schema_names:
-            path.insert(path.index("pg_temp") if "pg_temp" in path else 0, own)
+        if temp_schema in self._schema_names:
+            path.insert(path.index("pg_temp") if "pg_temp" in path else 0, temp_schema)
         return tuple(path)
 
     def database_named(self, name: str) -> Database | None:

@@ -41,7 +41,7 @@ def defaults_of(store: StaleStore, user: str, database: str) -> dict[str, str]:
 
 def _named(store: StaleStore, kind: str, name: str) -> Descriptor | None:
     sought = name.encode()
-    for row in _under(store, codec.kind_prefix(kind), store.timestamp):
+    for row in _rows_with_prefix(store, codec.kind_prefix(kind), store.timestamp):
         if sought in row and (descriptor := codec.decode_row(row)[1]).name == name:
             return descriptor
     return None
@@ -65,7 +65,7 @@ def _row(store: StaleStore, key: bytes, timestamp: Timestamp) -> bytes | None:
     return next(_rows(store, key, prefix_end(key), timestamp), None)
 
 
-def _under(store: StaleStore, prefix: bytes, timestamp: Timestamp) -> list[bytes]:
+def _rows_with_prefix(store: StaleStore, prefix: bytes, timestamp: Timestamp) -> list[bytes]:
     return list(_rows(store, prefix, prefix_end(prefix), timestamp))
 
 
@@ -93,7 +93,7 @@ class StaleCatalog(CatalogStore):
         position = journal.position_in(_row(self._store, journal.POSITION_KEY, timestamp))
         # `bootstrap` writes no log entry when it creates the initial objects or adds those missing in old data.
         kinds = () if position and self.position else ("database", "role")
-        unlogged = [_under(self._store, codec.kind_prefix(kind), timestamp) for kind in kinds]
+        unlogged = [_rows_with_prefix(self._store, codec.kind_prefix(kind), timestamp) for kind in kinds]
         revisions = self._entries(position, timestamp) if not kinds or unlogged == self._unlogged else None
         if revisions is None:
             self._read_whole(timestamp)
@@ -117,6 +117,6 @@ class StaleCatalog(CatalogStore):
         return found if last >= self.position else None
 
     def _read_whole(self, timestamp: Timestamp) -> None:
-        decoded = [codec.decode_row(row) for row in _under(self._store, codec.CATALOG_PREFIX, timestamp)]
-        self.statistics = decode_statistics(_under(self._store, STATISTICS_PREFIX, timestamp))
+        decoded = [codec.decode_row(row) for row in _rows_with_prefix(self._store, codec.CATALOG_PREFIX, timestamp)]
+        self.statistics = decode_statistics(_rows_with_prefix(self._store, STATISTICS_PREFIX, timestamp))
         self.adopt([(KIND_OF[type(found)], database, found) for database, found in decoded])

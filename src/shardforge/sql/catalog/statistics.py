@@ -151,14 +151,14 @@ def value_codec(type_oid: int) -> RowCodec:
     return RowCodec([((1, type_oid),)])
 
 
-def statistics_key(place: TablePlace) -> bytes:
+def statistics_key(table_key: TablePlace) -> bytes:
     """The key of a table's statistics."""
-    return meta_key("statistics", *place)
+    return meta_key("statistics", *table_key)
 
 
-def encode_statistics(place: TablePlace, statistics: TableStatistics) -> bytes:
+def encode_statistics(table_key: TablePlace, statistics: TableStatistics) -> bytes:
     """Encode a table's statistics."""
-    return _encoder.encode((place, statistics))
+    return _encoder.encode((table_key, statistics))
 
 
 def decode_statistics(rows: Iterable[bytes]) -> dict[TablePlace, TableStatistics]:

@@ -67,7 +67,7 @@ if TYPE_CHECKING:
 
 
 _OID_BATCH: Final = limits.declare(__name__, "_OID_BATCH", 64, small=2)
-_TIMES_A_TURN: Final = 200
+_TIMESTAMP_BATCH: Final = 200
 
 
 class CatalogStore:
@@ -106,7 +106,7 @@ class CatalogStore:
         self.unseen: dict[int, Timestamp] = {}
         """The timestamp from which the data of each new index or table storage is visible, by oid.
 
-        DDL commits that data before its own transaction commits. `filled_for` removes the entries.
+        DDL commits that data before its own transaction commits. `take_unseen` removes the entries.
         """
         self.lost: Mapping[int, Iterable[str]] = {}
         """Descriptions of the definitions lost to file corruption, by database id. Cluster-wide ones are under 0."""
@@ -121,7 +121,7 @@ class CatalogStore:
         self._peers: PeerGroup | None = None
         self._publisher: Publisher | None = None
         self._loaded = asyncio.Event()
-        self._reading_log = asyncio.Lock()
+        self._log_lock = asyncio.Lock()
         self._virtual = {} if virtual is None else virtual
         self._current: dict[int, CatalogSnapshot] = {}
         self._by_name: dict[str, CatalogSnapshot] = {}
@@ -150,7 +150,7 @@ class CatalogStore:
         """
         await RemoteLocks(self.locks, self.peers, self.reach).learn()
         if META_SHARD in self.coordinator.frozen:
-            await self._load_what_is_left()
+            await self._load_salvageable()
         else:
             await prepare(self.coordinator, locale)
             await self._load()
@@ -176,16 +176,16 @@ class CatalogStore:
         """Read the whole catalog at one timestamp, at startup or after missing too many log entries."""
         prefixes = journal.POSITION_KEY, STATISTICS_PREFIX, codec.CATALOG_PREFIX
         counter, statistics, rows = await stored_rows(self.coordinator, *prefixes)
-        descriptors = await run_preemptible(_described, rows)
+        descriptors = await run_preemptible(_decode_descriptors, rows)
         times = await self._definition_times(descriptors)
         logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # no role or grant has changed since then
         decoded = decode_statistics(row for _, row in statistics)
         position = journal.position_in(counter[0][1] if counter else None)
         if position >= self.position:
             self.statistics, self.changed = decoded, Timestamp(max(self.changed, logged))
-            unbroken(self._install_whole, position, descriptors, times)
+            unbroken(self._replace_all, position, descriptors, times)
 
-    def _install_whole(self, position: int, descriptors: list[Described], times: dict[int, int]) -> None:
+    def _replace_all(self, position: int, descriptors: list[Described], times: dict[int, int]) -> None:
         """Replace all definitions with those at a log position. Like `install`, this must not yield."""
         before, self.position, self.defined = self._current, position, position
         self.changed = Timestamp(max([self.changed, *times.values()]))
@@ -211,14 +211,14 @@ class CatalogStore:
         """
         tables = [(database, found.id) for _, database, found in descriptors if isinstance(found, Table)]
         times: dict[int, int] = {}
-        for first in range(0, len(tables), _TIMES_A_TURN):
-            some = tables[first : first + _TIMES_A_TURN]
-            keys = [codec.descriptor_key("relation", database, oid) for database, oid in some]
+        for first in range(0, len(tables), _TIMESTAMP_BATCH):
+            batch = tables[first : first + _TIMESTAMP_BATCH]
+            keys = [codec.descriptor_key("relation", database, oid) for database, oid in batch]
             versions = await asyncio.gather(*[self.coordinator.newest(key) for key in keys])
-            times.update({oid: version[0] for (_, oid), version in zip(some, versions, strict=True)})
+            times.update({oid: version[0] for (_, oid), version in zip(batch, versions, strict=True)})
         return times
 
-    async def _load_what_is_left(self) -> None:
+    async def _load_salvageable(self) -> None:
         """Load the readable part of a catalog that has lost definitions, without writing to it."""
         rows, names = await stored_rows(self.coordinator, codec.CATALOG_PREFIX, codec.NAME_PREFIX)
         if not rows:
@@ -227,8 +227,8 @@ class CatalogStore:
                 "XX001",
                 hint="Restore a backup into a new data directory: shardforge restore",
             )
-        holders = [(codec.name_of(key), codec.decode_int(value)) for key, value in names]
-        found, self.lost = readable(_described(rows), holders)
+        name_rows = [(codec.name_of(key), codec.decode_int(value)) for key, value in names]
+        found, self.lost = readable(_decode_descriptors(rows), name_rows)
         self.adopt(found)
 
     def adopt(self, descriptors: list[Described]) -> None:
@@ -261,7 +261,7 @@ class CatalogStore:
         """Every database."""
         return [snapshot.database for snapshot in self._current.values()]
 
-    def tables_by(self, oid: int) -> list[Table]:
+    def tables_with_oid(self, oid: int) -> list[Table]:
         """The committed table with this oid in each database that has one."""
         return [table for snapshot in self._current.values() if (table := snapshot.table_by_id(oid)) is not None]
 
@@ -278,7 +278,7 @@ class CatalogStore:
         """
         return min(self.databases(), key=lambda one: (one.template, one.closed, one.id)).name
 
-    def of_roles(self) -> CatalogSnapshot:
+    def role_snapshot(self) -> CatalogSnapshot:
         """A committed snapshot for looking up roles, which are the same in all databases."""
         return next(iter(self._current.values()))
 
@@ -350,12 +350,12 @@ class CatalogStore:
         """Install the log up to a position that is known to be committed."""
         await self._loaded.wait()
         while self.position < position and META_SHARD not in self.coordinator.frozen:
-            await self._reading_log.acquire()
+            await self._log_lock.acquire()
             try:
                 if self.position < position:
                     await self._install_next()
             finally:
-                self._reading_log.release()
+                self._log_lock.release()
 
     async def _install_next(self) -> None:
         found = await journal.read(self.coordinator, self.position + 1)
@@ -397,11 +397,11 @@ class CatalogStore:
 
     def _use_statistics(self, renewals: Renewals) -> None:
         by_database: dict[int, dict[int, TableStatistics]] = {}
-        for place, found in renewals.items():
+        for table_key, found in renewals.items():
             if found is None:  # the snapshots already discarded these statistics when their table was dropped
-                self.statistics.pop(place, None)
+                self.statistics.pop(table_key, None)
             else:
-                self.statistics[place] = by_database.setdefault(place[0], {})[place[1]] = found
+                self.statistics[table_key] = by_database.setdefault(table_key[0], {})[table_key[1]] = found
         for database_id, statistics in by_database.items():
             if database_id in self._current:
                 self._current[database_id] = self._current[database_id].with_statistics(statistics, committed=True)
@@ -441,7 +441,7 @@ class CatalogStore:
         self.changed = max(self.changed, self.coordinator.oracle.last)
         self.unseen.update(dict.fromkeys(oids, self.changed))
 
-    def filled_for(self, changes: Iterable[Change]) -> list[int]:
+    def take_unseen(self, changes: Iterable[Change]) -> list[int]:
         """Remove and return the oids recorded by `note_unseen` that belong to the changed tables."""
         found: list[int] = []
         for change in changes:
@@ -455,15 +455,15 @@ class CatalogStore:
 
     def contents(self, database: str) -> list[Change]:
         """The changes that remove everything in a database."""
-        inside = self.current(database)
-        oid = inside.database.id
-        stored = [s for s in inside.schemas() if s.database_id]
+        snapshot = self.current(database)
+        oid = snapshot.database.id
+        stored = [s for s in snapshot.schemas() if s.database_id]
         return [
-            *(Change("relation", oid, r.id, None) for r in inside.relations()),
-            *(Change("type", oid, e.id, None) for e in inside.types()),
-            *(Change("extension", oid, e.id, None) for e in inside.extensions),
-            *(Change("routine", oid, routine.id, None) for routine in inside.routines.descriptors()),
-            *(Change(KIND_OF[type(known)], oid, known.id, None) for known in inside.objects),
+            *(Change("relation", oid, r.id, None) for r in snapshot.relations()),
+            *(Change("type", oid, e.id, None) for e in snapshot.types()),
+            *(Change("extension", oid, e.id, None) for e in snapshot.extensions),
+            *(Change("routine", oid, routine.id, None) for routine in snapshot.routines.descriptors()),
+            *(Change(KIND_OF[type(known)], oid, known.id, None) for known in snapshot.objects),
             *(Change("schema", oid, s.id, None) for s in stored),
         ]
 
@@ -507,7 +507,7 @@ class CatalogStore:
             self._next_oid, self._oid_limit = first, first + _OID_BATCH
 
 
-def _described(rows: list[tuple[bytes, bytes]]) -> list[Described]:
+def _decode_descriptors(rows: list[tuple[bytes, bytes]]) -> list[Described]:
     decoded = [codec.decode_row(row) for _, row in each(rows)]
     return [(KIND_OF[type(found)], database, found) for database, found in decoded]
 

@@ -70,11 +70,11 @@ _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
 """The bit of ACCESS EXCLUSIVE, which covers all other modes."""
 STRONG: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
 """The modes that every process has to grant."""
-_AGAINST_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
-_OF_WRITERS: Final = _bits(mode for mode in TableLockMode if mode >= TableLockMode.ROW_EXCLUSIVE)
+_BLOCKS_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
+_WRITER_MODES: Final = _bits(mode for mode in TableLockMode if mode >= TableLockMode.ROW_EXCLUSIVE)
 CATALOG: Final = 0
 """A pseudo-oid that no object has. DDL locks it in SHARE mode to signal that it is about to commit (rule R9)."""
-ANSWER_MS: Final = 100
+PEER_GRANT_MIN_MS: Final = 100
 """The minimum time that other processes get to grant a lock that is free here, even if lock_timeout is shorter."""
 
 OPTIONAL_BEGAN_US: Final = 1 << 62
@@ -112,7 +112,7 @@ class LockOwner:
 
     def may_write(self, table: int) -> bool:
         """Whether it holds ROW EXCLUSIVE or higher on the table, which blocks DDL that changes how rows are written."""
-        return self.held.get(table, 0) & _OF_WRITERS != 0
+        return self.held.get(table, 0) & _WRITER_MODES != 0
 
 
 def _nothing() -> None:
@@ -190,7 +190,7 @@ def _transaction_of(owner: LockOwner) -> TxnId:
     return owner.transaction or TxnId(0)
 
 
-def _serve(state: LockQueue[LockOwner]) -> None:
+def _wake_grantable(state: LockQueue[LockOwner]) -> None:
     for request in state.free():
         request.on_turn()
     state.report_change()
@@ -218,7 +218,7 @@ class TableLocks:
     def bars_writers(self, table: int) -> bool:
         """Whether any owner holds a lock that blocks writers."""
         state = self._tables.get(table)
-        return state is not None and state.granted & _AGAINST_WRITERS != 0
+        return state is not None and state.granted & _BLOCKS_WRITERS != 0
 
     def holds(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether the owner already has this mode (or ACCESS EXCLUSIVE, which covers all)."""
@@ -266,10 +266,10 @@ class TableLocks:
         """Whether a waiter in this process conflicts with the owner's lock on a table."""
         return table in owner.held and self._tables[table].first_waiting_for(owner) is not None
 
-    def holds_up_writers(self, owner: LockOwner) -> bool:
+    def delays_writers(self, owner: LockOwner) -> bool:
         """Whether the owner blocks a queued request that in turn blocks writers."""
         return any(
-            self._tables[table].holds_against(owner, request.mode) and 1 << request.mode & _AGAINST_WRITERS != 0
+            self._tables[table].holds_conflicting(owner, request.mode) and 1 << request.mode & _BLOCKS_WRITERS != 0
             for table in owner.held
             for request in self._tables[table].requests()
         )
@@ -305,13 +305,13 @@ class TableLocks:
         table: int,
         mode: TableLockMode,
         timeout_ms: int,
-        refusal: Exception | None,
+        nowait_error: Exception | None,
         began_us: int,
     ) -> None:
-        """As `acquire`, but in this process only. If `refusal` is given, it is raised instead of waiting."""
+        """As `acquire`, but in this process only. If `nowait_error` is given, it is raised instead of waiting."""
         if not self.try_acquire(owner, table, mode):
-            if refusal is not None:
-                raise refusal
+            if nowait_error is not None:
+                raise nowait_error
             await self.wait(Waiter(owner, table, mode, began_us), timeout_ms)
 
     async def outlast(
@@ -332,7 +332,7 @@ class TableLocks:
         try:
             self.enqueue(waiter)
             if timeout_ms:  # asyncio.timeout needs a task, and a connection's coroutine does not run in one
-                seconds = max(timeout_ms, ANSWER_MS if self.is_free(waiter) else 0) / 1000
+                seconds = max(timeout_ms, PEER_GRANT_MIN_MS if self.is_free(waiter) else 0) / 1000
                 timer = asyncio.get_running_loop().call_later(seconds, waiter.fail, lock_timeout())
             await waiter.future
         finally:
@@ -356,7 +356,7 @@ class TableLocks:
         waiter.wait, owner.waiting_for = wait, waiter
         self._place(waiter, state.first_waiting_for(owner))
         if waiter.outlasts:
-            _serve(state)
+            _wake_grantable(state)
         else:
             self.release(owner, table, ~(1 << waiter.mode))
         self.waits.begin(wait)
@@ -461,11 +461,11 @@ class TableLocks:
 
     def release_since(self, owner: LockOwner, before: dict[int, int]) -> None:
         """Release the locks that the owner has acquired since `before`, an earlier copy of its `held`."""
-        given_up = 0
+        released = 0
         for table, bits in list(owner.held.items()):
-            given_up |= bits & ~before.get(table, 0)
+            released |= bits & ~before.get(table, 0)
             self.release(owner, table, before.get(table, 0))
-        if given_up & STRONG and owner.shared and self.everywhere is not None:
+        if released & STRONG and owner.shared and self.everywhere is not None:
             self.everywhere.released(owner)
 
     def release(self, owner: LockOwner, table: int, kept: int) -> None:
@@ -480,22 +480,22 @@ class TableLocks:
                 del owner.held[table]
             self._wake(table)
 
-    def _release(self, table: int, state: LockQueue[LockOwner], owner: LockOwner, kept: int = 0) -> None:
+    def _release(self, table: int, state: LockQueue[LockOwner], owner: LockOwner, retained: int = 0) -> None:
         before = state.granted & _ALL
-        state.hold(owner, kept)
+        state.hold(owner, retained)
         if before and not state.granted & _ALL:
             self.exclusive -= 1
-        if not kept and table in self._outlasting:
+        if not retained and table in self._outlasting:
             for waiter in list(self._outlasting[table]):
                 waiter.request().queue.hold(owner, 0)
-                _serve(waiter.request().queue)
+                _wake_grantable(waiter.request().queue)
 
     def _wake(self, table: int) -> None:
         state = self._tables.get(table)
         if state is None:
             return
         if state.wanted:
-            _serve(state)
+            _wake_grantable(state)
         elif not state.holders:
             del self._tables[table]
 

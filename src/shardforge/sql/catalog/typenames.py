@@ -104,18 +104,18 @@ def declared_name(oid: int, typmod: int | None, catalog: CatalogSnapshot, search
     return visible_types(f"{STORED_DOMAIN}{oid - is_array}{'[]' * is_array}", catalog, search_path)
 
 
-def cast_name(catalog: CatalogSnapshot, ends: tuple[int, int], search_path: Sequence[str]) -> str:
+def cast_name(catalog: CatalogSnapshot, type_pair: tuple[int, int], search_path: Sequence[str]) -> str:
     """The name of a cast, for messages."""
-    return f"cast from {' to '.join(visible_types(format_type(oid), catalog, search_path) for oid in ends)}"
+    return f"cast from {' to '.join(visible_types(format_type(oid), catalog, search_path) for oid in type_pair)}"
 
 
 def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
     """The routine's SQL name, schema-qualified unless it is the first in the path with its signature."""
-    wanted = signature(routine)
+    own_signature = signature(routine)
     for name in search_path:
         schema = catalog.schema_by_name(name)
         for other, _ in catalog.routines.named(routine.name) if schema is not None else ():
-            if schema is not None and other.schema_id == schema.id and signature(other) == wanted:
+            if schema is not None and other.schema_id == schema.id and signature(other) == own_signature:
                 if other.id == routine.id:
                     return quote_identifier(routine.name)
                 break
@@ -135,9 +135,9 @@ def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
     """The domain and those that it is based on, starting with the innermost."""
     chain = [domain]
     while chain[0].parent:
-        below = catalog.domain_by_id(chain[0].parent)
-        assert below is not None, "a domain that another is made of is not dropped without it"
-        chain.insert(0, below)
+        parent = catalog.domain_by_id(chain[0].parent)
+        assert parent is not None, "a domain that another is made of is not dropped without it"
+        chain.insert(0, parent)
     return chain
 
 
@@ -157,7 +157,7 @@ def type_below(oid: int) -> set[int]:
 
 
 @contextmanager
-def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
+def with_type_names(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
     """Rewrite errors raised within the block, so that types written by oid appear under their names."""
     try:
         yield

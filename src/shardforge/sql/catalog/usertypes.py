@@ -82,8 +82,8 @@ class UserTypes:
         if found or not name.startswith("_"):
             return found
         for known in self.of_schema(schema_id):
-            for own, oid in named_types(known):
-                if self.array_name(schema_id, own) == name:
+            for type_name, oid in named_types(known):
+                if self.array_name(schema_id, type_name) == name:
                     return oid + 1
         return 0
 
@@ -91,33 +91,33 @@ class UserTypes:
         """Whether the name belongs to an array type. That type is renamed if a new type takes the name."""
         return self.named(schema_id, name) % 2 == 1
 
-    def array_name(self, schema_id: int, of: str) -> str:
+    def array_name(self, schema_id: int, element_name: str) -> str:
         """The name of a type's array type: its name, prefixed with underscores until no other type has it."""
-        name = f"_{of}".encode()[:63].decode(errors="ignore")
+        name = f"_{element_name}".encode()[:63].decode(errors="ignore")
         while (schema_id, name) in self._named:
             name = f"_{name}".encode()[:63].decode(errors="ignore")
         return name
 
     def changed(self, changes: Iterable[tuple[int, UserType | None]]) -> UserTypes:
         """Return a copy with uncommitted changes applied. A value of None removes the type."""
-        made = UserTypes()
-        made._by_id, made._named, made._committed = self._by_id.copy(), self._named.copy(), self._committed
-        made._in_schema = self._in_schema.copy()
+        updated = UserTypes()
+        updated._by_id, updated._named, updated._committed = self._by_id.copy(), self._named.copy(), self._committed
+        updated._in_schema = self._in_schema.copy()
         for oid, found in changes:
-            if oid in made._by_id:
-                made._remove(made._by_id[oid])
+            if oid in updated._by_id:
+                updated._remove(updated._by_id[oid])
             if found is not None:
-                made._add(found)
-        return made
+                updated._add(found)
+        return updated
 
     def committed(self) -> UserTypes:
         """The same set, marked as committed."""
         if self._committed is self._by_id:
             return self
-        made = UserTypes()
-        made._by_id, made._named, made._committed = self._by_id, self._named, self._by_id
-        made._in_schema = self._in_schema
-        return made
+        updated = UserTypes()
+        updated._by_id, updated._named, updated._committed = self._by_id, self._named, self._by_id
+        updated._in_schema = self._in_schema
+        return updated
 
     def is_safe(self, enum: Enum, label: EnumLabel) -> bool:
         """Whether values may use an enum label. A new label must commit first, so that every reader can decode it.

@@ -17,7 +17,7 @@ from shardforge.sql.columnar.scalars import Scalars
 from shardforge.sql.columnar.values import Kind, Ratio, UnfitError, Value
 from shardforge.sql.types import oids
 
-_SMALL: Final = (oids.INT2, oids.INT4)
+_SMALL_INTEGERS: Final = (oids.INT2, oids.INT4)
 _VARIANCES: Final[dict[str, tuple[Kind, int]]] = {
     "variance": ("variance", 1),
     "var_samp": ("variance", 1),
@@ -27,7 +27,7 @@ _VARIANCES: Final[dict[str, tuple[Kind, int]]] = {
     "stddev_pop": ("deviation", 0),
 }
 """Each function's kind of result, and the amount that its divisor subtracts from the row count."""
-_IN_ARRAYS: Final = (
+_ARRAY_AGG_TYPES: Final = (
     *INTEGERS,
     oids.BOOL,
     oids.FLOAT8,
@@ -37,7 +37,7 @@ _IN_ARRAYS: Final = (
     oids.DATE,
     oids.TIMESTAMP,
 )
-_WITH_A_MODE: Final = (*INTEGERS, oids.NUMERIC, oids.TEXT, oids.VARCHAR, oids.DATE, oids.TIMESTAMP)
+_MODE_TYPES: Final = (*INTEGERS, oids.NUMERIC, oids.TEXT, oids.VARCHAR, oids.DATE, oids.TIMESTAMP)
 
 MACROS: Final = """
 CREATE MACRO finite(x) AS CASE WHEN isinf(x) THEN error('perhaps an overflow') ELSE x END;
@@ -60,7 +60,7 @@ def sort_key(scalars: Scalars, key: tree.SortKey) -> str:
 def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> Value:
     """Translate an aggregate. `window` is its OVER clause, if any. Raises UnfitError."""
     condition = "" if call.filter is None else scalars.condition(call.filter)
-    which = (f" FILTER (WHERE {condition})" if condition else "") + window
+    suffix = (f" FILTER (WHERE {condition})" if condition else "") + window
     if call.order_by:
         if call.distinct or window:
             raise UnfitError(f"aggregate {call.name} with an order")
@@ -68,14 +68,14 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
     if call.direct_args or call.orders:
         raise UnfitError(f"aggregate {call.name}")
     if call.star:
-        return Value(f"count(*){which}")
+        return Value(f"count(*){suffix}")
     value, type_oid = scalars.shown(call.args[0]), call.args[0].type
     if value.ratio is not None or value.compared:
         raise UnfitError("an aggregate of quotients")
     distinct = "DISTINCT " if call.distinct else ""
 
     def over(function: str, sql: str = value.sql) -> str:
-        return f"{function}({distinct}{sql}){which}"
+        return f"{function}({distinct}{sql}){suffix}"
 
     if call.name == "count" and len(call.args) == 1:
         return Value(over("count"))
@@ -92,7 +92,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
         scalars.computes = True
         return Value(f"finite({over(call.name)})")
     if call.name == "sum":
-        return _sum(value, type_oid, over, distinct=call.distinct, which=which)
+        return _sum(value, type_oid, over, distinct=call.distinct, which=suffix)
     if call.name in ("bool_and", "bool_or", "every"):
         return Value(over("bool_or" if call.name == "bool_or" else "bool_and"))
     if type_oid in (*INTEGERS, oids.NUMERIC) and not value.scale_sql:
@@ -106,7 +106,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
 
 
 def _sum(value: Value, type_oid: int, over: Callable[[str], str], *, distinct: bool, which: str) -> Value:
-    if type_oid in _SMALL:
+    if type_oid in _SMALL_INTEGERS:
         return Value(f"{over('sum')}::BIGINT")
     if type_oid == oids.INT8:
         return Value(f"{over('sum')}::DECIMAL(38,0)", 0)
@@ -122,12 +122,12 @@ def _sum(value: Value, type_oid: int, over: Callable[[str], str], *, distinct: b
 
 def _variance(name: str, value: Value, scale: int, over: Callable[..., str]) -> Value:
     """Compute a variance from the count, sum and sum of squares, as PostgreSQL does for exact numbers."""
-    kind, less = _VARIANCES[name]
+    kind, correction = _VARIANCES[name]
     count, number = over("count"), f"({value.sql})::DECIMAL(38,{scale})"
     squares = f"{over('sum', f'{number} * {number}')} * {count}::DECIMAL(18,0)"
     total = f"{over('sum', number)}::DECIMAL(38,{scale})"
-    dividend = f"CASE WHEN {count} > {less} THEN ({squares} - {total} * {total})::DECIMAL(38,{2 * scale}) END"
-    divisor = f"({count}::DECIMAL(18,0) * ({count} - {less})::DECIMAL(18,0))::DECIMAL(38,0)"
+    dividend = f"CASE WHEN {count} > {correction} THEN ({squares} - {total} * {total})::DECIMAL(38,{2 * scale}) END"
+    divisor = f"({count}::DECIMAL(18,0) * ({count} - {correction})::DECIMAL(18,0))::DECIMAL(38,0)"
     return Value("", ratio=Ratio(Value(dividend, 2 * scale), Value(divisor, 0), kind))
 
 
@@ -140,18 +140,18 @@ def _ordered(scalars: Scalars, call: tree.AggregateCall, condition: str) -> Valu
     if call.name == "string_agg" and type_oid == oids.TEXT:
         args = f"{value.sql}, coalesce({scalars.compared(call.args[1]).sql}, '')"
         return Value(f"string_agg({args} ORDER BY {order}){f' FILTER (WHERE {condition})' if condition else ''}")
-    if call.name == "array_agg" and type_oid in _IN_ARRAYS and element_of(call.type) == type_oid:
+    if call.name == "array_agg" and type_oid in _ARRAY_AGG_TYPES and element_of(call.type) == type_oid:
         return Value(
             f"list({value.sql} ORDER BY {order}){f' FILTER (WHERE {condition})' if condition else ''}", value.scale
         )
-    present = f" FILTER (WHERE ({value.sql}) IS NOT NULL{f' AND {condition}' if condition else ''})"
+    not_null_filter = f" FILTER (WHERE ({value.sql}) IS NOT NULL{f' AND {condition}' if condition else ''})"
     first = call.order_by[0]
-    if call.name == "mode" and first.expression.type in _WITH_A_MODE and not first.descending:
-        return Value(f"most_frequent(histogram({value.sql}){present})", value.scale)
+    if call.name == "mode" and first.expression.type in _MODE_TYPES and not first.descending:
+        return Value(f"most_frequent(histogram({value.sql}){not_null_filter})", value.scale)
     if call.name in ("percentile_cont", "percentile_disc") and call.direct_args[0].type == oids.FLOAT8:
         fraction = scalars.constant(call.direct_args[0])
         if fraction is not None and fraction.value is not None and 0 <= fraction.value <= 1:
-            listed = f"list({value.sql} ORDER BY {order}){present}, {fraction.value!r}::DOUBLE"
+            listed = f"list({value.sql} ORDER BY {order}){not_null_filter}, {fraction.value!r}::DOUBLE"
             if call.name == "percentile_disc":
                 return Value(f"discrete_percentile({listed})", value.scale)
             if type_oid == oids.FLOAT8:

@@ -30,39 +30,39 @@ Writer = Callable[[Sequence[Any]], "pa.Array"]
 
 
 def columns_of(
-    batch: pa.RecordBatch, answers: Sequence[Answer], schema: pa.Schema, writers: Sequence[Writer]
+    batch: pa.RecordBatch, result_columns: Sequence[Answer], schema: pa.Schema, writers: Sequence[Writer]
 ) -> pa.RecordBatch:
     """Convert a result batch to `schema`. `writers` handle the columns that must first become PostgreSQL values."""
     import pyarrow as pa
 
     arrays = []
-    for answer, field, write in zip(answers, schema, writers, strict=True):
-        stored = _as_stored(batch.column(answer.number.at), answer, field.type)
-        arrays.append(write(list(_column(batch, answer))) if stored is None else stored)
+    for result_column, field, write in zip(result_columns, schema, writers, strict=True):
+        stored = _cast_directly(batch.column(result_column.number.at), result_column, field.type)
+        arrays.append(write(list(_column(batch, result_column))) if stored is None else stored)
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
-def _as_stored(values: pa.Array, answer: Answer, target: pa.DataType) -> pa.Array | None:
+def _cast_directly(values: pa.Array, result_column: Answer, target: pa.DataType) -> pa.Array | None:
     """Cast DuckDB's column directly to `target`. Returns None if its values need more than a cast."""
     import pyarrow as pa
 
-    type_oid = answer.column.type
+    type_oid = result_column.column.type
     if type_oid == oids.UUID:
         return pa.ExtensionArray.from_storage(target, values.cast(target.storage_type))
     if type_oid == oids.TIMESTAMPTZ:
         return values.cast(pa.int64()).cast(target)
-    if type_oid == oids.NUMERIC and (answer.divisor is not None or not pa.types.is_decimal(target)):
+    if type_oid == oids.NUMERIC and (result_column.divisor is not None or not pa.types.is_decimal(target)):
         return None
     if type_oid == oids.BPCHAR or kind_of(type_oid) == "enum" or element_of(type_oid):
         return None
     return values.cast(target)
 
 
-def rows_of(batch: pa.RecordBatch, answers: Sequence[Answer]) -> list[Row]:
+def rows_of(batch: pa.RecordBatch, result_columns: Sequence[Answer]) -> list[Row]:
     """Convert a result batch to rows."""
-    if not answers:
+    if not result_columns:
         return [()] * batch.num_rows
-    return list(zip(*(_column(batch, answer) for answer in answers), strict=True))
+    return list(zip(*(_column(batch, result_column) for result_column in result_columns), strict=True))
 
 
 def _column(batch: pa.RecordBatch, answer: Answer) -> Iterable[Any]:

@@ -129,8 +129,8 @@ def _validated(times: pa.Array) -> pa.Array:
 
 def _shifted(numbers: pa.Array, shift: int) -> pa.Array:
     """Shift days or microseconds to the 1970 epoch. Infinities, stored as the extreme integers, raise an error."""
-    least = pc.min(numbers).as_py()
-    if least is not None and least < 1 - 2 ** (numbers.type.bit_width - 1):
+    minimum = pc.min(numbers).as_py()
+    if minimum is not None and minimum < 1 - 2 ** (numbers.type.bit_width - 1):
         raise OverflowError("-infinity")
     return pc.add_checked(numbers, pa.scalar(shift, numbers.type))
 

@@ -47,81 +47,81 @@ _NUMBERS: Final = (*_INTEGERS, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8)
 _UNITS: Final = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "microseconds"}
 _PRINTED_DAYS: Final = range(-719_162, 2_932_897)
 """The years 1 to 9999, in days since 1970. Arrow formats other years in a way that SQL cannot parse."""
-_MICROS_A_DAY: Final = 86_400_000_000
+_MICROS_PER_DAY: Final = 86_400_000_000
 
 
-def sql_type_of(found: pa.DataType) -> int:
+def sql_type_of(arrow_type: pa.DataType) -> int:
     """Return the SQL type that can hold the values of an Arrow type, or 0 if there is none."""
     for oid, tests in _SQL_TYPES:
-        if any(test(found) for test in tests):
+        if any(test(arrow_type) for test in tests):
             return oid
-    if types.is_timestamp(found):
-        return oids.TIMESTAMP if found.tz is None else oids.TIMESTAMPTZ
-    if isinstance(found, pa.BaseExtensionType):
-        return sql_type_of(found.storage_type)
-    if types.is_dictionary(found) or types.is_run_end_encoded(found):
-        return sql_type_of(found.value_type)
-    element = sql_type_of(found.value_type) if isinstance(found, LISTS) else 0
+    if types.is_timestamp(arrow_type):
+        return oids.TIMESTAMP if arrow_type.tz is None else oids.TIMESTAMPTZ
+    if isinstance(arrow_type, pa.BaseExtensionType):
+        return sql_type_of(arrow_type.storage_type)
+    if types.is_dictionary(arrow_type) or types.is_run_end_encoded(arrow_type):
+        return sql_type_of(arrow_type.value_type)
+    element = sql_type_of(arrow_type.value_type) if isinstance(arrow_type, LISTS) else 0
     return type_by_oid(element).array if element else 0
 
 
-def texts_of(found: pa.DataType, type_oid: int) -> TextsOf:
+def texts_of(arrow_type: pa.DataType, type_oid: int) -> TextsOf:
     """Return a function that converts an Arrow column to input texts for a SQL type, or raise QueryError 42804.
 
     The returned function raises QueryError 22003 for a value that it cannot convert.
     """
-    convert = _converter(found, type_oid) if sql_type_of(found) else None
+    convert = _converter(arrow_type, type_oid) if sql_type_of(arrow_type) else None
     if convert is None:
-        raise QueryError(f"Arrow's {found} cannot be read as {format_type(type_oid)}", "42804")
+        raise QueryError(f"Arrow's {arrow_type} cannot be read as {format_type(type_oid)}", "42804")
 
     def texts(array: pa.Array) -> pa.Array:
         try:
             return convert(array)
         except (pa.ArrowException, OverflowError) as error:
-            message = f"a value of Arrow's {found} cannot be read as {format_type(type_oid)}"
+            message = f"a value of Arrow's {arrow_type} cannot be read as {format_type(type_oid)}"
             raise QueryError(message, "22003", detail=str(error)) from error
 
     return texts
 
 
-def _converter(found: pa.DataType, target: int) -> TextsOf | None:
-    source = sql_type_of(found)
-    if found == pa.uuid() and target != oids.BYTEA:
+def _converter(arrow_type: pa.DataType, target: int) -> TextsOf | None:
+    source = sql_type_of(arrow_type)
+    if arrow_type == pa.uuid() and target != oids.BYTEA:
         return lambda array: _uuids(array.storage)
-    if isinstance(found, pa.BaseExtensionType):
-        return _after(lambda array: array.storage, _converter(found.storage_type, target))
-    if types.is_dictionary(found):
-        values = _converter(found.value_type, target)
-        return values and partial(_looked_up, values)
-    if types.is_run_end_encoded(found):
-        return _after(pc.run_end_decode, _converter(found.value_type, target))
-    if isinstance(found, LISTS):
-        elements = _converter(found.value_type, element_of(target)) if element_of(target) else None
+    if isinstance(arrow_type, pa.BaseExtensionType):
+        return _compose(lambda array: array.storage, _converter(arrow_type.storage_type, target))
+    if types.is_dictionary(arrow_type):
+        values = _converter(arrow_type.value_type, target)
+        return values and partial(_dictionary_texts, values)
+    if types.is_run_end_encoded(arrow_type):
+        return _compose(pc.run_end_decode, _converter(arrow_type.value_type, target))
+    if isinstance(arrow_type, LISTS):
+        elements = _converter(arrow_type.value_type, element_of(target)) if element_of(target) else None
         return elements and partial(_arrays, elements, ";" if element_of(target) == oids.BOX else ",")
     if source == oids.BYTEA:
         return {oids.BYTEA: partial(_hexadecimal, "\\x"), oids.UUID: partial(_hexadecimal, "")}.get(target)
     if source == oids.TIMESTAMPTZ and target in (oids.TIMESTAMP, oids.DATE):  # the zone would be lost
         return None
     if source == oids.TIMESTAMPTZ and target == oids.TIMESTAMPTZ:  # Arrow drops the seconds of a zone's offset
-        return lambda array: _moments(source, array.cast(pa.timestamp(found.unit, "UTC")))
+        return lambda array: _datetime_texts(source, array.cast(pa.timestamp(arrow_type.unit, "UTC")))
     if source in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
-        return partial(_moments, source)
-    if types.is_duration(found):
+        return partial(_datetime_texts, source)
+    if types.is_duration(arrow_type):
         return _printed if target in _NUMBERS else _durations
     if source == oids.INTERVAL:
         return _intervals
-    if types.is_floating(found) and target in _INTEGERS:
+    if types.is_floating(arrow_type) and target in _INTEGERS:
         return _whole_floats
-    if types.is_decimal(found) and target in _INTEGERS:
+    if types.is_decimal(arrow_type) and target in _INTEGERS:
         return _whole_decimals
     return _printed
 
 
-def _after(first: Callable[[pa.Array], pa.Array], then: TextsOf | None) -> TextsOf | None:
+def _compose(first: Callable[[pa.Array], pa.Array], then: TextsOf | None) -> TextsOf | None:
     return then and (lambda array: then(first(array)))
 
 
-def _looked_up(values: TextsOf, array: pa.DictionaryArray) -> pa.Array:
+def _dictionary_texts(values: TextsOf, array: pa.DictionaryArray) -> pa.Array:
     """Convert a dictionary array to texts, by decoding it first or by converting its dictionary, whichever is smaller.
 
     A slice still carries the whole dictionary. Arrow cannot decode view types, so their dictionary is always converted.
@@ -158,16 +158,16 @@ def _whole_decimals(array: pa.Array) -> pa.Array:
     return _each(array, lambda value: str(int(value)) if value == int(value) else str(value))
 
 
-def _moments(source: int, array: pa.Array) -> pa.Array:
+def _datetime_texts(source: int, array: pa.Array) -> pa.Array:
     """Format dates and timestamps of any year."""
     if types.is_timestamp(array.type) and array.type.unit == "ns":  # these only range from 1677 to 2262
         return _printed(array)
     if source == oids.DATE:
-        numbers, a_day, shift = array.cast(pa.date32()).cast(pa.int32()), 1, DAYS_TO_2000
+        numbers, units_per_day, shift = array.cast(pa.date32()).cast(pa.int32()), 1, DAYS_TO_2000
     else:
         micros = array.cast(pa.timestamp("us", array.type.tz))
-        numbers, a_day, shift = micros.cast(pa.int64()), _MICROS_A_DAY, MICROS_TO_2000
-    if all(bound is None or bound // a_day in _PRINTED_DAYS for bound in pc.min_max(numbers).as_py().values()):
+        numbers, units_per_day, shift = micros.cast(pa.int64()), _MICROS_PER_DAY, MICROS_TO_2000
+    if all(bound is None or bound // units_per_day in _PRINTED_DAYS for bound in pc.min_max(numbers).as_py().values()):
         return _printed(array)
     write = output_function(source, STORED_TEXT)
     return _each(numbers, lambda number: write(number - shift))

@@ -23,13 +23,13 @@ Translated = Callable[[int], Value]
 
 EXACT_IN_DOUBLES: Final = 1 << 53
 
-_OF_DATES: Final = ("year", "month", "day", "quarter", "dow", "isodow", "doy", "week", "isoyear")
-_OF_MOMENTS: Final = (*_OF_DATES, "hour", "minute")
+_DATE_FIELDS: Final = ("year", "month", "day", "quarter", "dow", "isodow", "doy", "week", "isoyear")
+_TIMESTAMP_FIELDS: Final = (*_DATE_FIELDS, "hour", "minute")
 _NUMERIC: Final = (
     *("numeric_abs", "numeric_uminus", "numeric_ceil", "numeric_floor", "numeric_round"),
     *("numeric_int4", "numeric_float8"),
 )
-_TRUNCATED: Final = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
+_TRUNC_UNITS: Final = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
 MATCHES: Final = {
     "textregexeq": ("", ""),
     "textregexne": ("NOT ", ""),
@@ -37,7 +37,7 @@ MATCHES: Final = {
     "texticregexne": ("NOT ", "i"),
 }
 """The regular expression operators, each with its SQL prefix and its PostgreSQL flags."""
-_OF_LOCAL_TIME: Final = {
+_LOCAL_EQUIVALENTS: Final = {
     "timestamptz_date": ("timestamp_date", 0),
     "extract_timestamptz": ("extract_timestamp", 1),
     "timestamptz_part": ("timestamp_part", 1),
@@ -59,16 +59,16 @@ def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: 
     if any(isinstance(value, Interval) and value.infinity for value in known):
         return None
     name = name or functions.names().get(proc, "")
-    if name in _OF_LOCAL_TIME:
-        name, moment = _OF_LOCAL_TIME[name]
-        local = Value(zones.local_time(zone, argument(moment).sql))
-        return translated(proc, known, lambda place: local if place == moment else argument(place), zone, name)
+    if name in _LOCAL_EQUIVALENTS:
+        name, zoned_position = _LOCAL_EQUIVALENTS[name]
+        local = Value(zones.local_time(zone, argument(zoned_position).sql))
+        return translated(proc, known, lambda place: local if place == zoned_position else argument(place), zone, name)
     if (sql := _in_zone(name, known, argument, zone)) is not None:
         return Value(sql)
     if proc in functions.likes():
         return _like(functions.likes()[proc], known[1], argument(0))
     if name in ("extract_date", "extract_timestamp", "timestamp_part"):
-        if known[0] not in (_OF_DATES if name == "extract_date" else _OF_MOMENTS):
+        if known[0] not in (_DATE_FIELDS if name == "extract_date" else _TIMESTAMP_FIELDS):
             return None
         part = f"part_of_date({quoted(known[0])}, {argument(1).sql})"
         return Value(f"{part}::DOUBLE") if name == "timestamp_part" else Value(f"{part}::DECIMAL(10,0)", 0)
@@ -79,14 +79,14 @@ def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: 
     if name in MATCHES:
         return _match(name, known[1], argument(0))
     if name == "timestamp_trunc":
-        if known[0] not in _TRUNCATED:
+        if known[0] not in _TRUNC_UNITS:
             return None
         return Value(f"in_calendar(date_trunc({quoted(known[0])}, {argument(1).sql}))")
     if name in ("timestamp_date", "moment"):
         return Value(f"{argument(0).sql}::{'DATE' if name == 'timestamp_date' else 'TIMESTAMP'}")
     if name in ("date_pl_interval", "timestamp_pl_interval", "date_mi_interval", "timestamp_mi_interval"):
         return _moved(argument(0), known[1], -1 if "_mi_" in name else 1) if known[1] is not None else None
-    return _of_numerics(name, known, argument)
+    return _numeric_function(name, known, argument)
 
 
 def _in_zone(name: str, known: Known, argument: Translated, zone: Zone) -> str | None:
@@ -97,7 +97,7 @@ def _in_zone(name: str, known: Known, argument: Translated, zone: Zone) -> str |
         return zones.utc_time(zones.named_zone(known[0]), argument(1).sql)
     if name in ("timestamp_timestamptz", "date_timestamptz"):
         return zones.utc_time(zone, f"{argument(0).sql}::TIMESTAMP")
-    if name in ("timestamptz_trunc", "timestamptz_trunc_zone") and known[0] in _TRUNCATED:
+    if name in ("timestamptz_trunc", "timestamptz_trunc_zone") and known[0] in _TRUNC_UNITS:
         zone, moment = zone if name == "timestamptz_trunc" else zones.named_zone(known[2]), argument(1).sql
         local = f"date_trunc({quoted(known[0])}, {zones.local_time(zone, moment)})"
         if zone.fixed_offset is not None:
@@ -131,16 +131,16 @@ def _like(word: str, pattern: object, text: Value) -> Value | None:
     return Value(f"({sql} {word} {quoted(pattern)}{escape})")
 
 
-def _moved(moment: Value, interval: Interval, sign: int) -> Value:
+def _moved(timestamp: Value, interval: Interval, sign: int) -> Value:
     """Add an interval as PostgreSQL does: first the months, then the days, then the microseconds."""
-    sql = f"{moment.sql}::TIMESTAMP"
+    sql = f"{timestamp.sql}::TIMESTAMP"
     for function, count in zip(("to_months", "to_days", "to_microseconds"), interval, strict=True):
         if count:
             sql = f"in_calendar({sql} + {function}({sign * count}))"
     return Value(sql)
 
 
-def _of_numerics(name: str, known: Known, argument: Translated) -> Value | None:
+def _numeric_function(name: str, constants: Known, argument: Translated) -> Value | None:
     if name not in _NUMERIC:
         return None
     value = argument(0)
@@ -153,9 +153,9 @@ def _of_numerics(name: str, known: Known, argument: Translated) -> Value | None:
     if name == "numeric_int4":
         return Value(f"{value.sql}::INTEGER")
     if name == "numeric_float8":  # the division rounds correctly if both operands are exact in a double
-        most = EXACT_IN_DOUBLES // 10 ** (value.scale or 0)
-        return Value(f"CASE WHEN abs({value.sql}) > {most} THEN error('many digits') ELSE ({value.sql})::DOUBLE END")
-    digits = known[1]
+        limit = EXACT_IN_DOUBLES // 10 ** (value.scale or 0)
+        return Value(f"CASE WHEN abs({value.sql}) > {limit} THEN error('many digits') ELSE ({value.sql})::DOUBLE END")
+    digits = constants[1]
     if not isinstance(digits, int) or not 0 <= digits <= 20:
         return None
     return Value(f"({value.sql})::DECIMAL(38,{digits})", digits)

@@ -35,14 +35,14 @@ from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columnar.database import LACKS_MEMORY, Database, Reader
-from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, is_for_worker
+from shardforge.sql.columnar.database import OUT_OF_MEMORY, Database, Reader
+from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, should_use_worker
 from shardforge.sql.columnar.layout import number_of, wide_columns
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, Viewer, logged, overlay_of
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
 from shardforge.sql.types import oids
 from shardforge.storage.spill import SpillSpace
-from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
+from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_history_lost, take_bookmark
 from shardforge.txn.feeds.feed import Feed, NetChanges, UnknownChangesError
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ QUERY_BYTES = 128 << 20
 """The memory per query. Fewer queries run concurrently if `columns.memory` cannot provide this for each."""
 OVERHEAD_BYTES = 128 << 20
 """Memory outside DuckDB's limit: the libraries themselves, and results that are being produced."""
-LEAST_BYTES = 64 << 20
+MEMORY_MIN_BYTES = 64 << 20
 """If the memory budget leaves DuckDB less than this, the copy is disabled."""
 FILLINGS_MAX = 2
 """The maximum number of tables that are filled concurrently. Others wait."""
@@ -109,10 +109,10 @@ class ColumnarCopy:
         self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._queries_max = min(max(config.memory // QUERY_BYTES, 1), QUERIES_MAX)
         self._running = asyncio.Semaphore(self._queries_max)
-        self._filling = asyncio.Semaphore(FILLINGS_MAX)
+        self._fill_slots = asyncio.Semaphore(FILLINGS_MAX)
         self._preparing: dict[int, asyncio.Task[None]] = {}
         self._failed_at: dict[int, float] = {}
-        self._answering = 0
+        self._active_queries = 0
         self._freed = self.was_stored
         """Whether many rows may have been removed from the file since it was last measured."""
 
@@ -131,15 +131,15 @@ class ColumnarCopy:
         return 0 if self._database is None else self._database.memory + OVERHEAD_BYTES + self._database.result_bytes
 
     def _allowed_memory(self) -> int:
-        """Return the largest DuckDB memory limit within the budget, or 0 if that would be below `LEAST_BYTES`.
+        """Return the largest DuckDB memory limit within the budget, or 0 if that would be below `MEMORY_MIN_BYTES`.
 
         The configured limit is halved until it fits. The steps are coarse because each change requires reopening
         DuckDB.
         """
-        size, room = self.config.memory, self._budget.room_for_columns - OVERHEAD_BYTES
-        while size > room:
+        size, available = self.config.memory, self._budget.room_for_columns - OVERHEAD_BYTES
+        while size > available:
             size //= 2
-            if size < LEAST_BYTES:
+            if size < MEMORY_MIN_BYTES:
                 return 0
         return size
 
@@ -159,7 +159,7 @@ class ColumnarCopy:
             if self._database is None:
                 config = replace(self.config, memory=self._allowed_memory())
                 if not config.memory:
-                    raise NotCopiedError(LACKS_MEMORY)
+                    raise NotCopiedError(OUT_OF_MEMORY)
                 self._database, self.stored = await Database.open(self._blocking, self._directory, config)
             return self._database
 
@@ -177,7 +177,7 @@ class ColumnarCopy:
                 self.was_stored &= not remove
                 await database.close(remove=remove)
 
-    async def takes_space(self) -> bool:
+    async def is_worth_shrinking(self) -> bool:
         """Whether the file is large enough to be worth shrinking."""
         return self._database is not None and await self._database.file_bytes() > SMALL_FILE_BYTES
 
@@ -205,7 +205,7 @@ class ColumnarCopy:
                 await self.close(remove=True)
 
     def _is_in_use(self) -> bool:
-        return bool(self._answering or self._preparing)
+        return bool(self._active_queries or self._preparing)
 
     def _lock(self, number: int) -> asyncio.Lock:
         """Return the lock that is held while a table is folded, paused or dropped, and while a reader starts."""
@@ -275,7 +275,7 @@ class ColumnarCopy:
 
     def committed(self, table: Table) -> Table | None:
         """Return the table's committed descriptor, or None if that decodes the rows differently."""
-        found = [one for one in self._catalog.tables_by(table.id) if number_of(one) == number_of(table)]
+        found = [one for one in self._catalog.tables_with_oid(table.id) if number_of(one) == number_of(table)]
         return next((one for one in found if one is table or definition_of(one) == definition_of(table)), None)
 
     async def _prepare(self, table: Table, snapshot: Timestamp | None) -> None:
@@ -284,7 +284,7 @@ class ColumnarCopy:
             await self._alter(table)
             if self.backlog(table) is None or not await self.catch_up(number):
                 await self.rest(number)
-                async with self._filling:
+                async with self._fill_slots:
                     if not (self.may_have(table) and await self._resume(table, snapshot)):
                         await self._fill(table, snapshot)
         except Exception as error:
@@ -340,7 +340,7 @@ class ColumnarCopy:
         try:
             await self._watch_from(database, copy, bookmark, snapshot)
         except Exception as error:
-            filling_helps = is_refusal(error) if isinstance(error, DatabaseError) else is_expected(error)
+            filling_helps = is_history_lost(error) if isinstance(error, DatabaseError) else is_expected(error)
             if not filling_helps or database.damaged:
                 raise
             log.debug("could not resume the columnar copy of table %s: %s", table.name, logged(error))
@@ -354,7 +354,7 @@ class ColumnarCopy:
         changes = NetChanges(await Feed.open(self._coordinator, copy.space, self._spill, bookmark.timestamp))
         try:
             copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
-            now = await self._while_defined(copy)
+            now = await self._timestamp_if_unchanged(copy)
             # Fold up to the waiting transaction's snapshot first, so that its query undoes only later changes
             # (`overlays`).
             for at in (snapshot, now) if snapshot else (now,):
@@ -368,7 +368,7 @@ class ColumnarCopy:
     async def _fill(self, table: Table, snapshot: Timestamp | None) -> None:
         number, began = number_of(table), self.now()
         TableCopy(table, (), ())  # raises before anything is loaded if the key cannot be copied
-        by_worker = await is_for_worker(self._coordinator, self._workers, table)
+        by_worker = await should_use_worker(self._coordinator, self._workers, table)
         if by_worker:
             await asyncio.gather(self.open(), self._workers.warm())  # both load their libraries
         database = await self.open()
@@ -384,7 +384,7 @@ class ColumnarCopy:
         while True:
             copy = TableCopy(table, absent, unused)
             try:
-                await self._watch(database, copy, since if by_worker else None, snapshot)
+                await self._fill_and_watch(database, copy, since if by_worker else None, snapshot)
                 break
             except ForeignRowsError:
                 log.info("rebuilding the columnar copy of table %s, which does not match its rows", table.name)
@@ -396,7 +396,7 @@ class ColumnarCopy:
         done = "were reconciled with the columnar copy" if since and by_worker else "were loaded into the columnar copy"
         log.info("%d rows of table %s %s in %.1f s", copy.rows, table.name, done, self.now() - began)
 
-    async def _watch(
+    async def _fill_and_watch(
         self, database: Database, copy: TableCopy, since: Timestamp | None, snapshot: Timestamp | None
     ) -> None:
         """Fill a table and start watching it. If `since` is None the node reads the rows, otherwise a worker does."""
@@ -404,7 +404,7 @@ class ColumnarCopy:
         feed = await Feed.open(coordinator, copy.space, self._spill, (snapshot or None) if since is None else None)
         changes, at = NetChanges(feed), feed.position
         try:
-            now = await self._while_defined(copy)
+            now = await self._timestamp_if_unchanged(copy)
             filling = Filling(database, coordinator, copy, at)
             filled: Filled
             if since is None:
@@ -422,7 +422,7 @@ class ColumnarCopy:
             raise
         self.watched[number] = copy
 
-    async def _while_defined(self, copy: TableCopy) -> Timestamp:
+    async def _timestamp_if_unchanged(self, copy: TableCopy) -> Timestamp:
         """Allocate a timestamp at which the table still has the copy's definition, or raise NotCopiedError."""
         at = await self._coordinator.oracle.next()  # before the catalog read, which then sees all DDL up to it
         await self._catalog.catch_up()
@@ -439,7 +439,7 @@ class ColumnarCopy:
             if copy is None or database is None:
                 return False
             try:
-                await self._fold(database, copy, await self._while_defined(copy), renew=True)
+                await self._fold(database, copy, await self._timestamp_if_unchanged(copy), renew=True)
             except Exception as error:
                 if not is_expected(error):
                     raise
@@ -532,10 +532,10 @@ class ColumnarCopy:
         `surely` means that no such fallback is needed, and the result is streamed.
         """
         async with AsyncExitStack() as resources:
-            self._answering += 1
+            self._active_queries += 1
             resources.callback(self._answered)
             async with self._running:
-                database, reader = await self._begun(tables, viewer)
+                database, reader = await self._open_reader(tables, viewer)
                 batches = database.answer(reader, sql, None if surely else self._spill)
                 await resources.enter_async_context(aclosing(batches))
                 await anext(batches)
@@ -543,9 +543,9 @@ class ColumnarCopy:
                 yield batch
 
     def _answered(self) -> None:
-        self._answering -= 1
+        self._active_queries -= 1
 
-    async def _begun(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
+    async def _open_reader(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
         """Open a DuckDB connection that sees exactly a transaction's snapshot and its own writes."""
         async with AsyncExitStack() as locks:
             copies = []

@@ -44,12 +44,12 @@ SMALL_RESULT_BYTES = 1024 * 1024
 """A result up to this size is exempt from the result memory limit: a row executor batch would need as much."""
 RESULTS_PART: Final = 4
 """Results that wait for clients may use 1/RESULTS_PART of DuckDB's memory limit, in addition to that limit."""
-LACKS_MEMORY: Final = "a lack of memory"
+OUT_OF_MEMORY: Final = "a lack of memory"
 INTERRUPT_SECONDS = 0.01
 """The interval at which a cancelled query is interrupted until it stops."""
-READERS_KEPT: Final = 4
+IDLE_READERS_MAX: Final = 4
 _SCHEMA: Final = averages.MACROS + constant_arguments.MACROS + functions.MACROS + aggregates.MACROS + CATALOG
-_DAMAGE: Final = ("Corrupt database", "IO Error", "FATAL Error", "INTERNAL Error", "Serialization Error")
+_CORRUPTION_MESSAGES: Final = ("Corrupt database", "IO Error", "FATAL Error", "INTERNAL Error", "Serialization Error")
 """A DuckDB error message that has one of these near its start means that the file or state may be corrupt."""
 
 log = logging.getLogger("shardforge.columns")
@@ -106,7 +106,7 @@ class Database:
         try:
             return call()
         except Exception as error:
-            self.damaged |= any(words in str(error)[:40] for words in _DAMAGE)
+            self.damaged |= any(words in str(error)[:40] for words in _CORRUPTION_MESSAGES)
             raise
 
     # ---- writing ---------------------------------------------------------------------------------
@@ -165,28 +165,28 @@ class Database:
         With `spill`, the result is complete by then, and is spilled there if it is large. Raises NotCopiedError or
         DuckDB's errors.
         """
-        cursor, reusable, counted = reader.cursor, False, 0
+        cursor, reusable, reserved_bytes = reader.cursor, False, 0
         try:
-            begun, rest = await self._interruptible(cursor, partial(_first, cursor, sql))
-            reusable = rest is None
-            counted = self._admit(begun)
+            first_batches, remainder = await self._interruptible(cursor, partial(_first, cursor, sql))
+            reusable = remainder is None
+            reserved_bytes = self._admit(first_batches)
             with ExitStack() as files:
                 pieces = []
-                file = files.enter_context(spill.file()) if rest and spill else None
-                while file and (batch := await self._interruptible(cursor, partial(_next, rest))) is not None:
+                file = files.enter_context(spill.file()) if remainder and spill else None
+                while file and (batch := await self._interruptible(cursor, partial(_next, remainder))) is not None:
                     pieces.append(file.write(batch.serialize().to_pybytes()))
                 yield None
-                while begun:
-                    yield begun.popleft()
+                while first_batches:
+                    yield first_batches.popleft()
                 if file is not None:
                     for piece in pieces:
-                        yield _read_batch(file.read((piece,))[0], rest.schema)
-                elif rest is not None:
-                    while (batch := await self._interruptible(cursor, partial(_next, rest))) is not None:
+                        yield _read_batch(file.read((piece,))[0], remainder.schema)
+                elif remainder is not None:
+                    while (batch := await self._interruptible(cursor, partial(_next, remainder))) is not None:
                         yield batch
         finally:
-            self.result_bytes -= counted
-            if reusable and reader.writes == self._writes and len(self._idle) < READERS_KEPT:
+            self.result_bytes -= reserved_bytes
+            if reusable and reader.writes == self._writes and len(self._idle) < IDLE_READERS_MAX:
                 self._idle.append(cursor)
             else:
                 await self._blocking.run(cursor.close)
@@ -200,7 +200,7 @@ class Database:
         if size <= SMALL_RESULT_BYTES:
             return 0
         if self.result_bytes and self.result_bytes + size > self._result_bytes_max:
-            raise NotCopiedError(LACKS_MEMORY)
+            raise NotCopiedError(OUT_OF_MEMORY)
         self.result_bytes += size
         return size
 
@@ -218,8 +218,8 @@ class Database:
             raise
 
 
-async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
-    """Run a call on a thread. If cancelled, wait for the call to finish, and pass its result to `unwanted`.
+async def _finished[T](blocking: Blocking, call: Callable[[], T], discard: Callable[[T], None] | None = None) -> T:
+    """Run a call on a thread. If cancelled, wait for the call to finish, and pass its result to `discard`.
 
     The wait is needed because DuckDB cannot close a connection that is in use.
     """
@@ -229,8 +229,8 @@ async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Call
     except asyncio.CancelledError:
         with suppress(asyncio.CancelledError):  # the first cancellation is re-raised below
             await outlast(running)
-        if unwanted is not None and not running.cancelled() and running.exception() is None:
-            unwanted(running.result())
+        if discard is not None and not running.cancelled() and running.exception() is None:
+            discard(running.result())
         raise
 
 
@@ -250,14 +250,14 @@ def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[i
             directory / f"copy-{hashlib.sha256(f'{FORMAT} {duckdb.__version__} {_SCHEMA}'.encode()).hexdigest()[:16]}"
         )
         if file.exists():
-            with ExitStack() as failing:
+            with ExitStack() as cleanup:
                 try:
-                    connection = failing.enter_context(connect(file, config, new=False))
+                    connection = cleanup.enter_context(connect(file, config, new=False))
                     stored = stored_tables(connection)
                 except duckdb.Error as error:
                     log.info("rebuilding the columnar copy because its file is unreadable: %s", type(error).__name__)
                 else:
-                    failing.pop_all()
+                    cleanup.pop_all()
                     return connection, stored
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700, parents=True)
@@ -342,7 +342,7 @@ def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
     try:
         reader = cursor.sql(sql).to_arrow_reader(BATCH_ROWS)
     except duckdb.OutOfMemoryException as error:
-        raise NotCopiedError(str(error), LACKS_MEMORY) from error
+        raise NotCopiedError(str(error), OUT_OF_MEMORY) from error
     batches: deque[pa.RecordBatch] = deque()
     size = 0
     while size < RESULT_BYTES:
@@ -361,7 +361,7 @@ def _next(reader: pa.RecordBatchReader) -> pa.RecordBatch | None:
     except StopIteration:
         return None
     except OSError as error:  # DuckDB's errors in the middle of a result have this type
-        kind = LACKS_MEMORY if str(error).startswith("Out of Memory") else "an error in DuckDB"
+        kind = OUT_OF_MEMORY if str(error).startswith("Out of Memory") else "an error in DuckDB"
         raise NotCopiedError(str(error), kind) from error
 
 

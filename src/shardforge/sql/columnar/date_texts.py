@@ -7,7 +7,7 @@ from typing import Final
 from shardforge.sql.columnar.values import quoted
 from shardforge.sql.functions.datetime.template import DAYS, MONTHS, NodeKind, TemplateNode, parse_template
 
-_OF_DATES: Final = {
+_DATE_FIELDS: Final = {
     "YYYY": (4, "part_of_date('year', {0})"),
     "YYY": (3, "part_of_date('year', {0}) % 1000"),
     "YY": (2, "part_of_date('year', {0}) % 100"),
@@ -24,7 +24,7 @@ _OF_DATES: Final = {
     "W": (1, "(part_of_date('day', {0}) - 1) // 7 + 1"),
 }
 """The width in digits and the SQL expression of each field."""
-_OF_MOMENTS: Final = {
+_TIME_FIELDS: Final = {
     "HH24": (2, "part_of_date('hour', {0})"),
     "HH12": (2, "(part_of_date('hour', {0}) + 11) % 12 + 1"),
     "HH": (2, "(part_of_date('hour', {0}) + 11) % 12 + 1"),
@@ -41,7 +41,7 @@ _NAMES: Final = {
 }
 
 
-def written(moment: str, template: str, *, is_date: bool = False) -> str | None:
+def written(timestamp: str, template: str, *, is_date: bool = False) -> str | None:
     """Translate to_char, or return None for an unsupported field. If `is_date`, time fields are unsupported."""
     nodes = parse_template(template)
     if not any(node.kind is NodeKind.FIELD for node in nodes):  # without a field, NULL input would not give NULL
@@ -54,7 +54,7 @@ def written(moment: str, template: str, *, is_date: bool = False) -> str | None:
         part = None if node.ordinal else _field(node, is_date=is_date)
         if part is None:
             return None
-        parts.append(part.format(moment))
+        parts.append(part.format(timestamp))
     return f"({' || '.join(parts)})"
 
 
@@ -68,7 +68,7 @@ def _field(node: TemplateNode, *, is_date: bool) -> str | None:
         if node.text.isupper() or node.text.islower():
             names = [name.upper() if node.text.isupper() else name.lower() for name in names]
         return f"([{', '.join(map(quoted, names))}])[{number}]"
-    found = _OF_DATES.get(node.name) or (None if is_date else _OF_MOMENTS.get(node.name))
+    found = _DATE_FIELDS.get(node.name) or (None if is_date else _TIME_FIELDS.get(node.name))
     if found is None:
         return None
     digits, number = found

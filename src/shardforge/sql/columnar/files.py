@@ -41,16 +41,16 @@ class ArrowWriter:
     """Writes an Arrow stream."""
 
     def __init__(self, schema: pa.Schema) -> None:
-        self._due = bytes(schema.serialize())
+        self._pending_schema = bytes(schema.serialize())
 
     def write(self, batch: pa.RecordBatch) -> bytes:
         """Serialize a batch, preceded by the schema on the first call."""
-        due, self._due = self._due, b""
-        return due + bytes(batch.serialize())
+        header, self._pending_schema = self._pending_schema, b""
+        return header + bytes(batch.serialize())
 
     def end(self) -> bytes:
         """Return the final bytes of the stream."""
-        return self._due + _END_OF_STREAM
+        return self._pending_schema + _END_OF_STREAM
 
 
 class ParquetWriter:
@@ -128,7 +128,7 @@ class FileReader:
             else:
                 self.schema, self._batches = self._opened_arrow(file)
         except (pa.ArrowException, OSError) as error:
-            raise self._broken(error) from error
+            raise self._invalid_file_error(error) from error
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """The rows, in batches of bounded size."""
@@ -137,7 +137,7 @@ class FileReader:
                 batch.validate(full=True)  # Arrow trusts a stream's offsets, and would read beyond its buffers
                 yield from bounded(batch)
         except (pa.ArrowException, OSError) as error:
-            raise self._broken(error) from error
+            raise self._invalid_file_error(error) from error
 
     def _opened_arrow(self, file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
         indexed = file.read(len(_MAGIC)) == _MAGIC
@@ -146,9 +146,9 @@ class FileReader:
             reader = pa.ipc.open_file(file)
             return reader.schema, map(reader.get_batch, range(reader.num_record_batches))
         stream = pa.ipc.open_stream(file)
-        return stream.schema, self._only_stream(stream, file)
+        return stream.schema, self._stream_batches(stream, file)
 
-    def _only_stream(self, stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.RecordBatch]:
+    def _stream_batches(self, stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.RecordBatch]:
         batch_end = file.tell()
         for batch in stream:
             batch_end = file.tell()
@@ -158,7 +158,7 @@ class FileReader:
         file.seek(max(batch_end, file.tell() - len(_END_OF_STREAM)))
         self.lacks_end = file.read() not in (_END_OF_STREAM, _LEGACY_END)
 
-    def _broken(self, error: Exception) -> QueryError:
+    def _invalid_file_error(self, error: Exception) -> QueryError:
         name = "a Parquet file" if self._form == "parquet" else "an Arrow stream or file"
         return QueryError(f"the data is not {name}, or is corrupt", "22P04", detail=str(error))
 
@@ -181,25 +181,25 @@ def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
 
 def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
     """Yield bounded batches. The metadata has no decoded sizes, so each read's row count is based on the last read."""
-    missing = sum(parquet.metadata.row_group(number).num_rows for number in range(parquet.num_row_groups))
-    held: list[pa.RecordBatch] = []
+    rows_left = sum(parquet.metadata.row_group(number).num_rows for number in range(parquet.num_row_groups))
+    buffered: list[pa.RecordBatch] = []
     rows = size = 0
     step = 1
     for batch in parquet.iter_batches(step, use_threads=False):
-        whole = batch.nbytes
-        own = whole - batch.slice(0, 0).nbytes  # without dictionaries, which do not shrink with the step
-        step = max(1, min(2 * step, STEP_ROWS, batch.num_rows * BATCH_BYTES // max(own, 1)))
+        batch_bytes = batch.nbytes
+        row_bytes = batch_bytes - batch.slice(0, 0).nbytes  # without dictionaries, which do not shrink with the step
+        step = max(1, min(2 * step, STEP_ROWS, batch.num_rows * BATCH_BYTES // max(row_bytes, 1)))
         parquet.reader.set_batch_size(step)
-        missing -= batch.num_rows
-        if held and (rows + batch.num_rows > BATCH_ROWS or size + whole > BATCH_BYTES):
-            yield pa.concat_batches(held)
-            held, rows, size = [], 0, 0
-        held.append(_with_wide_indices(batch))
-        rows, size = rows + batch.num_rows, size + whole
-    if missing:  # checksums do not cover page headers, and pyarrow skips pages of unknown type
+        rows_left -= batch.num_rows
+        if buffered and (rows + batch.num_rows > BATCH_ROWS or size + batch_bytes > BATCH_BYTES):
+            yield pa.concat_batches(buffered)
+            buffered, rows, size = [], 0, 0
+        buffered.append(_with_wide_indices(batch))
+        rows, size = rows + batch.num_rows, size + batch_bytes
+    if rows_left:  # checksums do not cover page headers, and pyarrow skips pages of unknown type
         raise pa.ArrowInvalid("The pages and the footer disagree about the number of rows.")
-    if held:
-        yield pa.concat_batches(held)
+    if buffered:
+        yield pa.concat_batches(buffered)
 
 
 def _with_wide_indices(batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -233,7 +233,7 @@ def _int96_unit(file: Any) -> tuple[str, set[str]]:
 
 def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:
     """Format rows as COPY's CSV, with quoted texts and empty NULLs. `columns` has (position, converter) pairs."""
-    texts = [convert(batch.column(place)) for place, convert in columns]
+    texts = [convert(batch.column(position)) for position, convert in columns]
     sink = pa.BufferOutputStream()
     csv.write_csv(pa.record_batch(texts, [""] * len(texts)), sink, csv.WriteOptions(include_header=False))
     return bytes(sink.getvalue())

@@ -58,7 +58,7 @@ class ForeignRowsError(NotCopiedError):
         super().__init__("a copy of other rows")
 
 
-async def is_for_worker(coordinator: Coordinator, workers: Workers, table: Table) -> bool:
+async def should_use_worker(coordinator: Coordinator, workers: Workers, table: Table) -> bool:
     """Decide whether a worker should read a table."""
     chooser = Chooser(workers)
     rows = await estimated_rows(coordinator, table, enough=chooser.threshold("columns"))
@@ -88,7 +88,7 @@ class Filling:
         copies = await engine_copies(self._coordinator, table, spans, self._at, work)
         columns = tuple(self._copy.columns)
         await work.begin(ColumnsRequest(copies, table, columns, spans, since, self._at, str(work.folder)))
-        return await self._fill(self._read_by(work, since), self._at)
+        return await self._fill(self._read_in_worker(work, since), self._at)
 
     async def _fill(self, steps: AsyncGenerator[Step], read_at: Timestamp) -> Filled:
         database = self._database
@@ -134,29 +134,29 @@ class Filling:
         if rows:
             yield partial(self._copy.insert, rows)
 
-    async def _read_by(self, work: Work, since: Timestamp) -> AsyncGenerator[Step]:
+    async def _read_in_worker(self, work: Work, since: Timestamp) -> AsyncGenerator[Step]:
         from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
         copy = self._copy
         if not since:
             yield copy.create
-        kept: list[str] = []
-        added: list[str] = []
-        found = Gathered()
-        while not found.done:
-            found = await work.call("gather", kind=Gathered)
-            if found.unfit is not None:
-                raise OutOfRangeError(found.unfit)
-            if found.kept:
-                kept.append(found.kept)
-            if found.added and since:
-                added.append(found.added)  # added after the stale rows are removed
-            elif found.added:
-                yield partial(_add, copy, found.added)
-        self._newest = Timestamp(found.newest)
+        fingerprint_files: list[str] = []
+        row_files: list[str] = []
+        gathered = Gathered()
+        while not gathered.done:
+            gathered = await work.call("gather", kind=Gathered)
+            if gathered.unfit is not None:
+                raise OutOfRangeError(gathered.unfit)
+            if gathered.kept:
+                fingerprint_files.append(gathered.kept)
+            if gathered.added and since:
+                row_files.append(gathered.added)  # added after the stale rows are removed
+            elif gathered.added:
+                yield partial(_add, copy, gathered.added)
+        self._newest = Timestamp(gathered.newest)
         if since:
-            yield partial(_keep_only, copy, kept)
-        for path in added:
+            yield partial(_keep_only, copy, fingerprint_files)
+        for path in row_files:
             yield partial(_add, copy, path)
 
 
@@ -194,9 +194,9 @@ def _keep_only(copy: TableCopy, paths: Sequence[str], cursor: Cursor) -> None:
 
     cursor.register("kept", pa.concat_tables([_mapped(path) for path in paths]))
     cursor.execute(f"DELETE FROM {copy.name} WHERE {FINGERPRINT} IS NULL")
-    wanted = digest("kept")
-    if digest(copy.name) != wanted:
+    expected = digest("kept")
+    if digest(copy.name) != expected:
         cursor.execute(f"DELETE FROM {copy.name} WHERE {FINGERPRINT} NOT IN (SELECT {FINGERPRINT} FROM kept)")
-        if digest(copy.name) != wanted:
+        if digest(copy.name) != expected:
             raise ForeignRowsError
     cursor.unregister("kept")

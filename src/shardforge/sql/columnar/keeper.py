@@ -86,11 +86,11 @@ class Keeper:
         self._tables = KnownTables(catalog)
         self._counted_size = 0
         """The total size of all replicas when the tables' insert counters were last checked."""
-        self._ahead: asyncio.Task[None] | None = None
+        self._survey_task: asyncio.Task[None] | None = None
         self._measured = (0, 0)
         """The last timestamp and the number of locally applied entries when the resting tables were last measured."""
         self._seen = self._folded = commits()
-        self._surveyed = -1
+        self._commits_at_survey = -1
         """The commit counts at the last round, the last fold and the last survey for large tables."""
         self._fold_at, self._shrunk_at = copy.now() + FOLD_SECONDS, copy.now()
         self._was_quiet = False
@@ -99,39 +99,39 @@ class Keeper:
     def start(self, owner: Tasks) -> None:
         """Reopen a stored copy, and maintain it until `owner` stops."""
         if self._copy.was_stored:
-            self._ahead = owner.spawn(self._resume(), "columnar copy")
+            self._survey_task = owner.spawn(self._resume(), "columnar copy")
         job = Job("columnar copy", Lifetime.INCARNATION, self._round, TICK_SECONDS, end=self._stop_survey)
         _ = self._coordinator.client.host.jobs.start(job, owner)
 
     async def _round(self) -> None:
         copy = self._copy
         if copy.is_open and (copy.damaged or copy.lacks_space() or copy.is_too_large):
-            await self._give_up()
-            self._surveyed = -1
-        last = self._commits()
-        quiet, self._seen = last == self._seen, last
+            await self._discard_copy()
+            self._commits_at_survey = -1
+        commits = self._commits()
+        quiet, self._seen = commits == self._seen, commits
         self._was_quiet |= quiet
         due = copy.now() >= self._fold_at
         # A node that has just started copies its tables however busy it is.
-        may_survey = (quiet and not self._coordinator.active) or (due and (quiet or self._surveyed < 0))
-        if last != self._surveyed and may_survey and self._begin_survey():
-            self._surveyed = last
+        may_survey = (quiet and not self._coordinator.active) or (due and (quiet or self._commits_at_survey < 0))
+        if commits != self._commits_at_survey and may_survey and self._begin_survey():
+            self._commits_at_survey = commits
         if due:
-            if last != self._folded or not self._is_alone():  # the copy's feeds retain old versions on all nodes
+            if commits != self._folded or not self._is_alone():  # the copy's feeds retain old versions on all nodes
                 await self._fold(busy=not self._was_quiet)
-            self._folded, self._fold_at, self._was_quiet = last, copy.now() + FOLD_SECONDS, False
+            self._folded, self._fold_at, self._was_quiet = commits, copy.now() + FOLD_SECONDS, False
         if copy.is_open and copy.now() - self._shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
-            self._surveyed = -1 if await self._shrink() else self._surveyed
+            self._commits_at_survey = -1 if await self._shrink() else self._commits_at_survey
             self._shrunk_at = copy.now()
 
-    async def _give_up(self) -> None:
-        why = "vector indexes need its memory"
+    async def _discard_copy(self) -> None:
+        reason = "vector indexes need its memory"
         if self._copy.damaged or self._copy.lacks_space():
-            why = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
-        log.info("discarding the columnar copy because %s", why)
+            reason = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
+        log.info("discarding the columnar copy because %s", reason)
         await self._stop_survey()
         await self._copy.close(remove=True)
-        self._tables.forget_looks()
+        self._tables.mark_all_unchecked()
 
     # ---- watching --------------------------------------------------------------------------------
 
@@ -139,8 +139,8 @@ class Keeper:
         """Fold or pause each watched table. Every watched table adds a small cost to each commit."""
         copy = self._copy
         await self._drop_outdated()
-        for number, one in list(copy.watched.items()):
-            backlog = copy.backlog(one.table)
+        for number, table_copy in list(copy.watched.items()):
+            backlog = copy.backlog(table_copy.table)
             if copy.now() - copy.asked_at.get(number, -ASKED_SECONDS) < ASKED_SECONDS:
                 if backlog is None or not await copy.catch_up(number):
                     await copy.rest(number)
@@ -155,15 +155,15 @@ class Keeper:
             table = self._tables.get(number)
             if table is None or not await self._copy.follow(table):
                 await self._copy.drop(number)
-                self._tables.forget_look(number)
+                self._tables.mark_unchecked(number)
 
     async def _shrink(self) -> bool:
         """Reclaim the space of deleted rows. Returns whether the whole copy was discarded."""
-        if await self._copy.takes_space():
+        if await self._copy.is_worth_shrinking():
             await self._drop_emptied()
             await self._copy.shrink()
         if not self._copy.is_open:
-            self._tables.forget_looks()
+            self._tables.mark_all_unchecked()
         return not self._copy.is_open
 
     async def _drop_emptied(self) -> None:
@@ -180,7 +180,7 @@ class Keeper:
                 rows = await self._estimated_rows(table, enough)
                 if rows is not None and rows < enough and number not in copy.watched:
                     await copy.drop(number)
-                    self._tables.forget_look(number)
+                    self._tables.mark_unchecked(number)
 
     # ---- copying in advance ----------------------------------------------------------------------
 
@@ -196,28 +196,28 @@ class Keeper:
         await self._survey()
 
     def _begin_survey(self) -> bool:
-        if self._ahead is not None and not self._ahead.done():
+        if self._survey_task is not None and not self._survey_task.done():
             return False
         size = sum(replica.machine.size_bytes for replica in self._coordinator.client.host.live)
         if self._is_alone() and size >= AHEAD_ROWS * _ROW_BYTES_MIN:
             if abs(size - self._counted_size) >= len(self._tables.looked) * _BYTES_A_COUNT:
                 self._counted_size = size
-                self._note_grown()
-            self._ahead = spawn(self._survey(), name="columnar copy")
+                self._recheck_grown()
+            self._survey_task = spawn(self._survey(), name="columnar copy")
         return True
 
-    def _note_grown(self) -> None:
+    def _recheck_grown(self) -> None:
         for number, before in list(self._tables.looked.items()):
             table = self._tables.get(number)
             if table is not None and abs(self._inserted(table) - before) >= AHEAD_ROWS // 2:  # abs: stats get reset
-                self._tables.forget_look(number)
+                self._tables.mark_unchecked(number)
 
     def _inserted(self, table: Table) -> int:
         counts = self._usage.counts.get(table.id)
         return 0 if counts is None else counts.inserted
 
     async def _stop_survey(self) -> None:
-        await cancel_all([self._ahead])
+        await cancel_all([self._survey_task])
 
     async def _survey(self) -> None:
         """Copy the large tables that are new or have grown substantially, one at a time."""
@@ -232,20 +232,20 @@ class Keeper:
             if number not in tables.unlooked:  # it was dropped meanwhile
                 continue
             if is_quiet:
-                tables.note_look(number, inserted)
-            if self._is_wanted_ahead(number, table) and await self._is_large(table):
-                await self._statistics_of(table)
+                tables.mark_checked(number, inserted)
+            if self._should_precopy(number, table) and await self._is_large(table):
+                await self._wait_for_statistics(table)
                 task = self._copy.prepare(table)
                 if task is not None:
                     await asyncio.wait([task])
 
-    def _is_wanted_ahead(self, number: int, table: Table) -> bool:
+    def _should_precopy(self, number: int, table: Table) -> bool:
         stored = self._copy.stored.get(number)
         if stored is not None and stored.rows > UNASKED_COMPARISON_ROWS:
             return False
         return not table.temporary_session and self._copy.backlog(table) is None
 
-    async def _statistics_of(self, table: Table) -> None:
+    async def _wait_for_statistics(self, table: Table) -> None:
         """Wait for a table's first statistics, which identify the wide columns that need not be copied."""
         end = self._copy.now() + SAMPLE_SECONDS
         while self._is_alone() and not self._sampled.is_set() and self._copy.now() < end:

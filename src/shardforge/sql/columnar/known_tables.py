@@ -25,50 +25,50 @@ class KnownTables:
         self._numbers: dict[TablePlace, int] = {}
         for database in catalog.databases():
             for table in catalog.current(database.name).tables():
-                self._follow((database.id, table.id))
+                self._update_table((database.id, table.id))
         catalog.listeners.append(self._published)
 
     def get(self, number: int) -> Table | None:
         """Return the table that currently has this number."""
-        place = self._places.get(number)
-        return None if place is None else self._at(place)
+        table_key = self._places.get(number)
+        return None if table_key is None else self._table_at(table_key)
 
-    def note_look(self, number: int, inserted: int) -> None:
+    def mark_checked(self, number: int, inserted: int) -> None:
         """Record that a table's size is being checked."""
         self.unlooked.pop(number, None)
         self.looked[number] = inserted
 
-    def forget_look(self, number: int) -> None:
+    def mark_unchecked(self, number: int) -> None:
         """Mark a table to be checked again."""
         if self.looked.pop(number, None) is not None:
             self.unlooked[number] = None
 
-    def forget_looks(self) -> None:
+    def mark_all_unchecked(self) -> None:
         """Mark all tables to be checked again."""
         self.unlooked.update(dict.fromkeys(self.looked))
         self.looked.clear()
 
-    def _at(self, place: TablePlace) -> Table | None:
-        snapshot = self._catalog.snapshot_of(place[0])
-        return None if snapshot is None else snapshot.table_by_id(place[1])
+    def _table_at(self, table_key: TablePlace) -> Table | None:
+        snapshot = self._catalog.snapshot_of(table_key[0])
+        return None if snapshot is None else snapshot.table_by_id(table_key[1])
 
     def _published(self, revision: Revision) -> None:
         for change in revision.changes:
             if change.kind == "relation":
-                self._follow((change.database_id, change.id))
+                self._update_table((change.database_id, change.id))
 
-    def _follow(self, place: TablePlace) -> None:
-        table, former = self._at(place), self._numbers.get(place)
+    def _update_table(self, table_key: TablePlace) -> None:
+        table, former = self._table_at(table_key), self._numbers.get(table_key)
         number = number_of(table) if table is not None and table.indexes else None
         if number == former:
             return
         if former is not None:
-            del self._numbers[place]
-            if self._places.get(former) == place:  # another table may have taken over its storage
+            del self._numbers[table_key]
+            if self._places.get(former) == table_key:  # another table may have taken over its storage
                 del self._places[former]
                 self.looked.pop(former, None)
                 self.unlooked.pop(former, None)
         if number is not None:
-            self._places[number], self._numbers[place] = place, number
+            self._places[number], self._numbers[table_key] = table_key, number
             self.looked.pop(number, None)
             self.unlooked[number] = None

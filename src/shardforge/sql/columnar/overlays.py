@@ -32,7 +32,7 @@ ROWS_MAX: Final = 5_000
 """The maximum rows in an overlay, each of which needs a lookup. With more, the row executor runs the query."""
 RECENT_MAX: Final = limits.declare(__name__, "RECENT_MAX", 20_000, small=8)
 """The number of changed keys that are retained for readers with older snapshots."""
-_MANY: Final = "many rows that the transaction sees otherwise"
+_TOO_MANY_ROWS: Final = "many rows that the transaction sees otherwise"
 
 
 class NotCopiedError(Exception):
@@ -126,7 +126,7 @@ async def view_of(run: Run, tables: Sequence[Table]) -> View:
         written = (key for start, end in spans for key, _ in transaction.writes.in_span(start, end))
         keys = list(islice(filter(owns, written), ROWS_MAX + 1))
         if len(keys) > ROWS_MAX:
-            raise NotCopiedError(_MANY)
+            raise NotCopiedError(_TOO_MANY_ROWS)
         view.writes[number_of(table)] = dict(zip(keys, await transaction.get_many(keys), strict=True))
     return view
 
@@ -138,20 +138,20 @@ async def overlay_of(copy: TableCopy, position: Timestamp, coordinator: Coordina
     """
     from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
-    own = view.writes.get(number_of(copy.table), {})
-    newer = copy.recent.after(view.snapshot) - own.keys() if position > view.snapshot else set()
-    if not own and not newer:
+    own_writes = view.writes.get(number_of(copy.table), {})
+    changed_since = copy.recent.after(view.snapshot) - own_writes.keys() if position > view.snapshot else set()
+    if not own_writes and not changed_since:
         return None
-    if len(own) + len(newer) > ROWS_MAX:
-        raise NotCopiedError(_MANY)
-    keys = sorted(newer)
-    seen = [*own.values(), *await values_at(coordinator, keys, view.snapshot)]
-    gone, added = [], []
-    for before, after in zip(await values_at(coordinator, [*own, *keys], position), seen, strict=True):
+    if len(own_writes) + len(changed_since) > ROWS_MAX:
+        raise NotCopiedError(_TOO_MANY_ROWS)
+    keys = sorted(changed_since)
+    visible = [*own_writes.values(), *await values_at(coordinator, keys, view.snapshot)]
+    removed, added = [], []
+    for before, after in zip(await values_at(coordinator, [*own_writes, *keys], position), visible, strict=True):
         if before != after:
-            gone += [before] if before is not None else []
+            removed += [before] if before is not None else []
             added += [after] if after is not None else []
     try:
-        return Overlay(copy, copy.key_block(gone), copy.block(added)) if gone or added else None
+        return Overlay(copy, copy.key_block(removed), copy.block(added)) if removed or added else None
     except OutOfRangeError as error:
         raise NotCopiedError(f"a value of table {copy.table.name}", "a value that is not in the copy") from error

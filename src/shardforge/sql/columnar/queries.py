@@ -41,15 +41,15 @@ type Part = tuple[pa.RecordBatch, Sequence[Answer]]
 VALUES_OF_ROWS_MIN: Final = 1_250_000
 """DuckDB reads about this many values in the time that the row executor needs for `columns.rows_min` rows."""
 BACKLOG_MIN: Final = 500
-"""A query folds in up to this many changes per table, or one per `ROWS_A_CHANGE` rows that it has read if more."""
-ROWS_A_CHANGE: Final = 10
+"""A query folds in up to this many changes per table, or one per `ROWS_PER_CHANGE` rows that it has read if more."""
+ROWS_PER_CHANGE: Final = 10
 
 # Time estimates in seconds, which decide whether a query waits for its tables to be copied.
-_START: Final = 0.6
-_ROW_COPIED: Final = 1.5e-6
-_ROW_COMPARED: Final = 0.4e-6
-_CHANGE_FOLDED: Final = 20e-6
-_VALUE_TO_ARROW: Final = 0.5e-6
+_STARTUP_SECONDS: Final = 0.6
+_COPY_ROW_SECONDS: Final = 1.5e-6
+_COMPARE_ROW_SECONDS: Final = 0.4e-6
+_FOLD_CHANGE_SECONDS: Final = 20e-6
+_ARROW_VALUE_SECONDS: Final = 0.5e-6
 
 log = logging.getLogger("shardforge.columns")
 
@@ -123,7 +123,7 @@ class ColumnarQueries:
         for table in translation.tables:
             copy.asked(table, translation.columns[number_of(table)])
             backlog = copy.backlog(table)
-            if backlog is None or backlog > max(BACKLOG_MIN, run.seen // ROWS_A_CHANGE):
+            if backlog is None or backlog > max(BACKLOG_MIN, run.seen // ROWS_PER_CHANGE):
                 found.append((table, copy.prepare(table, snapshot)))
         return found
 
@@ -137,12 +137,12 @@ class ColumnarQueries:
         missing = self._prepared(run)
         if any(task is None for _, task in missing):
             return 0.0
-        unread = [table for table, _ in missing if not self.copy.is_alterable(table)]
-        needed = _START if any(self.copy.backlog(table) is None for table in unread) else 0.0
-        for table in unread:
+        to_load = [table for table, _ in missing if not self.copy.is_alterable(table)]
+        needed = _STARTUP_SECONDS if any(self.copy.backlog(table) is None for table in to_load) else 0.0
+        for table in to_load:
             backlog = self.copy.backlog(table)
-            each = _ROW_COMPARED if self.copy.may_have(table) else _ROW_COPIED
-            needed += self.copy.rows_of(table) * each if backlog is None else backlog * _CHANGE_FOLDED
+            row_seconds = _COMPARE_ROW_SECONDS if self.copy.may_have(table) else _COPY_ROW_SECONDS
+            needed += self.copy.rows_of(table) * row_seconds if backlog is None else backlog * _FOLD_CHANGE_SECONDS
         return max(seconds if seconds > needed else 0.0, self.copy.config.wait_ms / 1000)
 
     async def wait(self, run: Run, seconds: float) -> None:
@@ -174,26 +174,26 @@ class ColumnarQueries:
             return
         import duckdb
 
-        shown = kind = ""  # not the error itself, whose traceback would keep DuckDB's result alive
+        reason = kind = ""  # not the error itself, whose traceback would keep DuckDB's result alive
         viewer = partial(view_of, run, translation.tables)
         for wide in (False, True):
-            translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
+            translation, has_yielded = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
             try:
                 batches = self.copy.answer(translation.tables, viewer, translation.sql, surely=translation.surely)
                 async with aclosing(batches) as found:
                     async for batch in found:
-                        begun = True
+                        has_yielded = True
                         yield batch, translation.answers
             except (duckdb.Error, NotCopiedError) as error:
-                if begun:
+                if has_yielded:
                     raise
-                shown, kind = logged(error), getattr(error, "kind", "an error in DuckDB")
+                reason, kind = logged(error), getattr(error, "kind", "an error in DuckDB")
                 if "DECIMAL(18)" not in str(error):
                     break
             else:
                 self._telemetry.columnar_queries_total += 1
                 return
-        log.info("a large query fell back to the row executor: %s", shown)
+        log.info("a large query fell back to the row executor: %s", reason)
         self._telemetry.columnar_refused(kind)
         yield None
 
@@ -215,7 +215,7 @@ class ArrowAnswers:
 
     def patience(self, run: Run, seconds: float, values: float) -> float:
         """Like `ColumnarQueries.patience`, but adds the time to convert rows to Arrow."""
-        return self._queries.patience(run, seconds + values * _VALUE_TO_ARROW, values)
+        return self._queries.patience(run, seconds + values * _ARROW_VALUE_SECONDS, values)
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[Any]:
         """Yield record batches, or a single None if the query must fall back to the row executor."""

@@ -147,7 +147,7 @@ class Scalars:
 
     def _extreme(self, function: str, args: Sequence[Expression], type_oid: int) -> Value:
         """Translate GREATEST or LEAST. Among equal numbers, the first determines the scale."""
-        values = in_one_type([self.compared(arg) for arg in args])
+        values = with_common_scale([self.compared(arg) for arg in args])
         sql = f"{function}({', '.join(value.sql for value in values)})"
         compared = any(value.compared for value in values)
         scales = [value.scale or 0 for value in values]
@@ -164,7 +164,7 @@ class Scalars:
         if known is not None and known.value is not None and element_of(known.type):
             if len(known.value.elements) > LIST_MAX:
                 raise UnfitError("a list with too many values")
-            items = [literal(one, element_of(known.type)) for some in parts(known.value.elements) for one in some]
+            items = [literal(one, element_of(known.type)) for chunk in parts(known.value.elements) for one in chunk]
         elif isinstance(array, tree.ArrayExpr) and not array.nested:
             if len(array.elements) > LIST_MAX:
                 raise UnfitError("a list with too many values")
@@ -180,7 +180,7 @@ class Scalars:
     ) -> Value:
         tests = [self.condition(test) for test, _ in whens]
         outcomes = [result for _, result in whens] + ([] if otherwise is None else [otherwise])
-        results = in_one_type([self.compared(result) for result in outcomes])
+        results = with_common_scale([self.compared(result) for result in outcomes])
         pairs = list(zip(tests, results, strict=False))
         last = None if otherwise is None else results[-1]
 
@@ -209,7 +209,7 @@ class Scalars:
         if name == functions.DIVIDE:
             return self._quotient(args[0], args[1])
         if name is not None:
-            return _computed(name, self._numeric(args[0]), self._numeric(args[1]))
+            return _numeric_arithmetic(name, self._numeric(args[0]), self._numeric(args[1]))
         template = functions.templates().get(proc)
         if template is not None:
             return Value(template.format(*(self.compared(arg).sql for arg in args)))
@@ -266,12 +266,12 @@ class Scalars:
             case _:
                 return None
         if id(expression) not in self._constants:
-            same = all(self.constant(part) is not None for part in parts)
+            is_constant = all(self.constant(part) is not None for part in parts)
             try:
-                value = compile_expression(expression, {})((), self._run) if same else None
+                value = compile_expression(expression, {})((), self._run) if is_constant else None
             except QueryError:
                 raise UnfitError("a constant that cannot be computed") from None  # no row may reach it
-            self._constants[id(expression)] = tree.Const(value, expression.type) if same else None
+            self._constants[id(expression)] = tree.Const(value, expression.type) if is_constant else None
         return self._constants[id(expression)]
 
     def _quotient(self, dividend: Expression, divisor: Expression) -> Value:
@@ -281,7 +281,7 @@ class Scalars:
         return Value("", ratio=Ratio(*parts))
 
 
-def in_one_type(values: Sequence[Value]) -> list[Value]:
+def with_common_scale(values: Sequence[Value]) -> list[Value]:
     """Cast alternative values to a common scale. DuckDB would round them to the scale of the widest one."""
     scales = {value.scale for value in values if value.scale is not None}
     if len(scales) < 2:
@@ -289,7 +289,7 @@ def in_one_type(values: Sequence[Value]) -> list[Value]:
     return [value._replace(sql=f"({value.sql})::DECIMAL(38,{max(scales)})") for value in values]
 
 
-def _computed(name: str, left: Value, right: Value) -> Value:
+def _numeric_arithmetic(name: str, left: Value, right: Value) -> Value:
     """Translate a sum, difference or product of numerics."""
     assert left.scale is not None, "a numeric has a scale"
     assert right.scale is not None, "a numeric has a scale"

@@ -41,15 +41,15 @@ class _Scales:
         """A column's scale."""
         if column not in self._found:
             self._found[column] = None  # guards against cycles in a recursive query
-            self._found[column] = self._most(self._sources.get(column, [None]))
+            self._found[column] = self._max_scale(self._sources.get(column, [None]))
         return self._found[column]
 
-    def _most(self, sources: Iterable[Any]) -> int | None:
+    def _max_scale(self, sources: Iterable[Any]) -> int | None:
         """Return the largest scale, or None if any is unknown."""
-        scales = [self._of(source) for source in sources if not _is_null(source)]
+        scales = [self._scale_of(source) for source in sources if not _is_null(source)]
         return None if None in scales else max((scale for scale in scales if scale is not None), default=0)
 
-    def _of(self, source: Any) -> int | None:
+    def _scale_of(self, source: Any) -> int | None:
         if isinstance(source, int):  # a column id, from a set operation or a WITH query
             return self.of_column(ColumnId(source))
         if source is None or source.type != oids.NUMERIC:
@@ -63,16 +63,16 @@ class _Scales:
             case tree.ColumnRef(column=column):
                 return self.of_column(column)
             case tree.Relabel(arg=arg):
-                return self._of(arg)
+                return self._scale_of(arg)
             case tree.Case(whens=whens, otherwise=otherwise):
                 results = [result for _, result in whens]
-                return self._most(results if otherwise is None else [*results, otherwise])
+                return self._max_scale(results if otherwise is None else [*results, otherwise])
             case tree.Coalesce(args=args) | tree.MinMax(args=args):
-                return self._most(args)
+                return self._max_scale(args)
             case tree.NullIf(left=left):
-                return self._of(left)
+                return self._scale_of(left)
             case tree.AggregateCall(name="sum" | "min" | "max", args=(arg,)):
-                return 0 if arg.type in _INTEGERS else self._of(arg)
+                return 0 if arg.type in _INTEGERS else self._scale_of(arg)
             case tree.Call(args=args):
                 return self._of_call(source, args)
         return None
@@ -82,9 +82,9 @@ class _Scales:
             return 0
         name = functions.numeric_functions().get(call.proc)
         if name in (functions.ADD, functions.SUBTRACT):
-            return self._most(args)
+            return self._max_scale(args)
         if name == functions.MULTIPLY:
-            scales = [self._of(arg) for arg in args]
+            scales = [self._scale_of(arg) for arg in args]
             return None if None in scales else sum(scale for scale in scales if scale is not None)
         return None
 

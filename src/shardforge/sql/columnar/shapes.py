@@ -37,8 +37,8 @@ class Shape(msgspec.Struct, frozen=True):
         later = shape_of(table)
         if later.key != self.key or later.last_column < self.last_column or self.sharding not in (None, later.sharding):
             return False
-        kept = ((column, read) for column, read in later.columns.items() if column <= self.last_column)
-        is_read_alike = all(self.columns.get(column) == read for column, read in kept)
+        existing = ((column, digest) for column, digest in later.columns.items() if column <= self.last_column)
+        is_read_alike = all(self.columns.get(column) == digest for column, digest in existing)
         return is_read_alike and _digest(table.layouts[: self.layouts]) == self.layouts_digest
 
 

@@ -5,7 +5,7 @@ query itself. It sends DuckDB's SQL together with its transaction's snapshot and
 result batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor
 after any failure.
 
-Every request gets a response within `TURN_SECONDS`, and the client polls until the work is done.
+Every request gets a response within `POLL_SECONDS`, and the client polls until the work is done.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 
-TURN_SECONDS = 1.0
+POLL_SECONDS = 1.0
 ABANDONED_SECONDS = 30.0
 """A query is cancelled if its process has not polled for this long."""
 MESSAGE_BYTES = 4 << 20
@@ -118,16 +118,16 @@ class CopyService:
             await cancel_all(tasks)
 
     def _table(self, name: TableName) -> Table | None:
-        table = next((one for one in self._catalog.tables_by(name[0]) if definition_of(one) == name[1]), None)
+        table = next((one for one in self._catalog.tables_with_oid(name[0]) if definition_of(one) == name[1]), None)
         if table is not None:
             self._copy.asked(table, [column.id for column in table.columns])  # requests do not list the columns
         return table
 
-    async def _prepare(self, _sender: int, wanted: tuple[TableName, Timestamp | None]) -> Readiness:
-        copy, table = self._copy, self._table(wanted[0])
-        if table is None or (task := copy.prepare(table, wanted[1])) is None:
+    async def _prepare(self, _sender: int, request: tuple[TableName, Timestamp | None]) -> Readiness:
+        copy, table = self._copy, self._table(request[0])
+        if table is None or (task := copy.prepare(table, request[1])) is None:
             return Readiness()
-        await asyncio.wait([task], timeout=TURN_SECONDS)
+        await asyncio.wait([task], timeout=POLL_SECONDS)
         return Readiness(None if copy.backlog(table) is None else copy.rows_of(table), not task.done())
 
     async def _fetch(self, sender: int, call: tuple[int, int, Query | None]) -> Piece:
@@ -142,13 +142,13 @@ class CopyService:
         if running.timer is not None:
             running.timer.cancel()
         running.timer = asyncio.get_running_loop().call_later(ABANDONED_SECONDS, self._end, name)
-        taking = spawn(running.pieces.get())
+        next_piece = spawn(running.pieces.get())
         try:
-            await asyncio.wait([taking, running.task], timeout=TURN_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([next_piece, running.task], timeout=POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            taking.cancel()
-        if taking.done():
-            return taking.result()
+            next_piece.cancel()
+        if next_piece.done():
+            return next_piece.result()
         if not running.task.done() or running.task.cancelled() or not running.pieces.empty():
             return Piece()
         self._end(name)
@@ -249,29 +249,29 @@ class SharedCopy:
         return self._preparing.get(number)
 
     async def _prepare(self, table: Table, snapshot: Timestamp | None) -> None:
-        found = Readiness(filling=True)
+        readiness = Readiness(filling=True)
         try:
-            while found.filling:
-                found = await self._call(PREPARE, (_name_of(table), snapshot))
+            while readiness.filling:
+                readiness = await self._call(PREPARE, (_name_of(table), snapshot))
         except NotCopiedError as error:
             log.debug("could not build the columnar copy of table %s: %s", table.name, logged(error))
-        if found.rows is None:
+        if readiness.rows is None:
             self._retry_ns[number_of(table)] = self._clock.monotonic_ns() + int(RETRY_SECONDS * 1e9)
         else:
             self._ready = {
-                number: one for number, one in self._ready.items() if one[0] in self._catalog.tables_by(one[0].id)
+                number: one for number, one in self._ready.items() if one[0] in self._catalog.tables_with_oid(one[0].id)
             }
-            self._ready[number_of(table)] = table, found.rows
+            self._ready[number_of(table)] = table, readiness.rows
 
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
     ) -> AsyncGenerator[pa.RecordBatch]:
         """See `ColumnarCopy.answer`. The result is always buffered in full, because the first process may fail."""
         query = Query([_name_of(table) for table in tables], await viewer(), sql)
-        own = (pair for writes in query.view.writes.values() for pair in writes.items())
-        if sum(len(key) + len(value or b"") for key, value in own) > MESSAGE_BYTES:
+        own_writes = (pair for writes in query.view.writes.values() for pair in writes.items())
+        if sum(len(key) + len(value or b"") for key, value in own_writes) > MESSAGE_BYTES:
             raise NotCopiedError("a transaction that has written much")
-        kept: deque[bytes] = deque()
+        buffered: deque[bytes] = deque()
         size, file, spilled = 0, None, []
         with ExitStack() as files:
             try:
@@ -279,7 +279,7 @@ class SharedCopy:
                     async for data in batches:
                         size += len(data)
                         if size <= RESULT_BYTES:
-                            kept.append(data)
+                            buffered.append(data)
                         else:
                             file = file or files.enter_context(self._spill.file())
                             spilled.append(file.write(data))
@@ -287,25 +287,25 @@ class SharedCopy:
                 for table in tables:
                     self._ready.pop(number_of(table), None)
                 raise
-            while kept:
-                yield _unpacked(kept.popleft())
+            while buffered:
+                yield _unpacked(buffered.popleft())
             if file is not None:
                 for piece in spilled:
                     yield _unpacked(file.read((piece,))[0])
 
     async def _fetched(self, query: Query) -> AsyncGenerator[bytes]:
         number, calls, piece = next(self._numbers), 0, Piece()
-        begun: list[bytes] = []
+        chunks: list[bytes] = []
         try:
             while not piece.done:
                 piece = await self._call(FETCH, (number, calls, None if calls else query))
                 calls += 1
                 if piece.refusal is not None:
                     raise NotCopiedError(*piece.refusal)
-                begun.append(piece.data)
+                chunks.append(piece.data)
                 if piece.ends_batch:
-                    yield b"".join(begun)
-                    begun = []
+                    yield b"".join(chunks)
+                    chunks = []
         finally:
             if not piece.done:
                 _ = self._tasks.spawn(self._cancel(number), "columnar query")

@@ -138,13 +138,13 @@ class TableCopy:
             cursor.execute(f"ALTER TABLE {self.name} DROP COLUMN {name}")
         for column, kind in self.columns.items():
             if column > before.shape.last_column:
-                value = self._of_old_rows(column, cursor)
+                value = self._missing_value_sql(column, cursor)
                 cursor.execute(f"ALTER TABLE {self.name} ADD COLUMN c{column} {kind} DEFAULT {value}")
         return self.note(before.read_at, self.stored_bookmark(before.definition, cursor), cursor)._replace(
             rows=before.rows
         )
 
-    def _of_old_rows(self, column: int, cursor: duckdb.DuckDBPyConnection) -> str:
+    def _missing_value_sql(self, column: int, cursor: duckdb.DuckDBPyConnection) -> str:
         """Return the value of a newly added column in existing rows, as a DuckDB constant."""
         import pyarrow as pa
 
@@ -216,11 +216,11 @@ class TableCopy:
 
     def insert_block(self, block: pa.Table, cursor: duckdb.DuckDBPyConnection) -> None:
         """Insert rows from an Arrow table."""
-        prints = FINGERPRINT if FINGERPRINT in block.column_names else "NULL"
+        fingerprints = FINGERPRINT if FINGERPRINT in block.column_names else "NULL"
         cursor.register("block", block)
         names = ", ".join([*(f"c{column}" for column in self.columns), FINGERPRINT])  # added columns come last
         cursor.execute(
-            f"INSERT INTO {self.name} ({names}) SELECT {self.values(list(self.columns))}, {prints} FROM block"
+            f"INSERT INTO {self.name} ({names}) SELECT {self.values(list(self.columns))}, {fingerprints} FROM block"
         )
         cursor.unregister("block")
 

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.columnar import functions
 from shardforge.sql.columnar.aggregates import aggregate, sort_key
 from shardforge.sql.columnar.layout import name_in_copy, number_of, scale_of, type_in_copy
-from shardforge.sql.columnar.scalars import Scalars, in_one_type
+from shardforge.sql.columnar.scalars import Scalars, with_common_scale
 from shardforge.sql.columnar.values import Kind, Ratio, UnfitError, Value
 from shardforge.sql.execute.context import Run
 from shardforge.sql.types import oids
@@ -30,7 +30,7 @@ _BOUNDS = {
 }
 
 
-_OTHERS: dict[type, str] = {
+_UNSUPPORTED_REASONS: dict[type, str] = {
     tree.Join: "a lateral join",
     # DuckDB moves expressions across filters and joins, so it cannot enforce a barrier.
     tree.AllowedRows: "row-level security or a security barrier",
@@ -80,7 +80,7 @@ def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool =
 
     `ordered` requires the row order that clients expect. `wide` gives all numerics 38 digits.
     """
-    if ordered and not _is_settled(query.root):
+    if ordered and not _sorts_or_groups(query.root):
         raise UnfitError("a result without an order")
     translator = _Translator(run, wide=wide)
     inner = translator.relation(query.root)
@@ -96,16 +96,16 @@ def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool =
     return Translation(sql, tables, translator.columns, tuple(answers), not translator.scalars.computes)
 
 
-def _is_settled(relation: Relation) -> bool:
+def _sorts_or_groups(relation: Relation) -> bool:
     """Whether the query sorts, groups or deduplicates its result.
 
     Otherwise clients expect rows in insertion order, which DuckDB does not reproduce.
     """
     match relation:
         case tree.Project(input=inner) | tree.Filter(input=inner) | tree.Limit(input=inner):
-            return _is_settled(inner)
+            return _sorts_or_groups(inner)
         case tree.With(body=body):
-            return _is_settled(body)
+            return _sorts_or_groups(body)
     return isinstance(relation, tree.Sort | tree.Aggregate | tree.Distinct)
 
 
@@ -117,13 +117,13 @@ def _pushed_down(relation: Relation, parts: list[tree.Expression]) -> tuple[Rela
     if not isinstance(relation, tree.Join) or relation.kind not in ("inner", "cross", "left"):
         return relation, parts
     sides = [relation.left, relation.right]
-    for place in range(1 if relation.kind == "left" else 2):
-        columns = set(walk.columns_of(sides[place]))
+    for position in range(1 if relation.kind == "left" else 2):
+        columns = set(walk.columns_of(sides[position]))
         moves = [walk.references(part) <= columns and not walk.has(part, tree.Subquery) for part in parts]
-        own = walk.conjunction([part for part, moved in zip(parts, moves, strict=True) if moved])
+        side_condition = walk.conjunction([part for part, moved in zip(parts, moves, strict=True) if moved])
         parts = [part for part, moved in zip(parts, moves, strict=True) if not moved]
-        if own is not None:
-            sides[place] = tree.Filter(sides[place], own)
+        if side_condition is not None:
+            sides[position] = tree.Filter(sides[position], side_condition)
     return replace(relation, left=sides[0], right=sides[1]), parts
 
 
@@ -201,7 +201,7 @@ class _Translator:
                 return self._with(ctes, body)
             case tree.CteScan(name=name, columns=columns):
                 return self._cte_scan(name, columns)
-        raise UnfitError(_OTHERS.get(type(relation), type(relation).__name__))
+        raise UnfitError(_UNSUPPORTED_REASONS.get(type(relation), type(relation).__name__))
 
     def _fitting(self, outputs: Sequence[tuple[ColumnId, tree.Expression]]) -> list[tuple[ColumnId, Value]]:
         """Translate the outputs that DuckDB can compute. As in PostgreSQL, an unused output need not be computed."""
@@ -225,10 +225,10 @@ class _Translator:
             written = [(value, named)]
         else:
             dividend, divisor, kind = value.ratio
-            above = dividend._replace(sql=f"c{column}", scale_sql=dividend.scale_sql and f"s{column}")
-            below = divisor._replace(sql=f"d{column}", scale_sql=divisor.scale_sql and f"t{column}")
-            named = Value("", ratio=Ratio(above, below, kind))
-            written = [(dividend, above), (divisor, below)]
+            named_dividend = dividend._replace(sql=f"c{column}", scale_sql=dividend.scale_sql and f"s{column}")
+            named_divisor = divisor._replace(sql=f"d{column}", scale_sql=divisor.scale_sql and f"t{column}")
+            named = Value("", ratio=Ratio(named_dividend, named_divisor, kind))
+            written = [(dividend, named_dividend), (divisor, named_divisor)]
         for before, after in written:
             yield f"{before.sql} {after.sql}"
             if before.scale_sql is not None:
@@ -262,15 +262,15 @@ class _Translator:
             raise UnfitError("a set operation under a nondeterministic collation")
         left, right, columns = self.relation(operation.left), self.relation(operation.right), self.scalars.columns
         sides = [columns[c] for c in operation.left_columns], [columns[c] for c in operation.right_columns]
-        for place, (one, other) in enumerate(zip(*sides, strict=True)):
+        for position, (one, other) in enumerate(zip(*sides, strict=True)):
             if one.ratio or other.ratio or one.compared or other.compared:
                 raise UnfitError("a union of quotients")
             if one.scale_sql or other.scale_sql or one.scale != other.scale:
                 if not operation.all or operation.op != "union":
                     raise UnfitError("a union of numbers that differ in scale")
                 scale = max(one.scale or 0, other.scale or 0)
-                for side, value in zip(sides, in_one_type([one, other]), strict=True):
-                    side[place] = value._replace(scale=scale, scale_sql=value.shown_scale)
+                for side, value in zip(sides, with_common_scale([one, other]), strict=True):
+                    side[position] = value._replace(scale=scale, scale_sql=value.shown_scale)
         word = f"{operation.op.upper()}{' ALL' if operation.all else ''}"
         parts = [
             f"SELECT {self._named(list(zip(operation.columns, side, strict=True)))} FROM ({source})"
@@ -292,8 +292,8 @@ class _Translator:
             grouped = ", ".join(str(place + 1) for place in range(len(keys)))
         else:  # name the keys, because GROUPING() refers to them by name
             named = [(column, value._replace(sql=f"g{column}")) for column, value in keys]
-            made = "".join(f", {value.sql} g{column}" for column, value in keys)
-            source, keys = f"SELECT *{made} FROM ({source})", named
+            key_columns = "".join(f", {value.sql} g{column}" for column, value in keys)
+            source, keys = f"SELECT *{key_columns} FROM ({source})", named
             sets = (", ".join(keys[place][1].sql for place in places) for places in groups.sets)
             grouped = f"GROUPING SETS ({', '.join(f'({places})' for places in sets)})"
         calls = [(column, aggregate(self.scalars, call)) for column, call in groups.calls]
@@ -313,8 +313,8 @@ class _Translator:
         if window.order_by:
             parts.append(f"ORDER BY {', '.join(map(self._sort_key, window.order_by))}")
         over = f" OVER ({' '.join([*parts, self._frame(window.frame)])})"
-        whole = f" OVER ({' '.join(parts)})"
-        values = [(column, self._window_call(call, over, whole)) for column, call in window.calls]
+        over_unframed = f" OVER ({' '.join(parts)})"
+        values = [(column, self._window_call(call, over, over_unframed)) for column, call in window.calls]
         return f"SELECT *, {self._named(values)} FROM ({source})"
 
     def _frame(self, frame: tree.Frame) -> str:
@@ -327,22 +327,22 @@ class _Translator:
         excluded = f" EXCLUDE {frame.exclude.upper()}" if frame.exclude else ""
         return f"{frame.mode.upper()} BETWEEN {bounds[0]} AND {bounds[1]}{excluded}"
 
-    def _count(self, expression: tree.Expression, least: int) -> int:
+    def _count(self, expression: tree.Expression, minimum: int) -> int:
         """Return the constant row count in a window's frame or function argument.
 
-        Raises UnfitError for NULL or a value below `least`, for which DuckDB may succeed where PostgreSQL fails.
+        Raises UnfitError for NULL or a value below `minimum`, for which DuckDB may succeed where PostgreSQL fails.
         """
         known = self.scalars.constant(expression)
-        if known is None or known.value is None or known.value < least:
+        if known is None or known.value is None or known.value < minimum:
             raise UnfitError("a window whose number of rows varies, or is out of range")
         return int(known.value)
 
     def _window_call(self, call: tree.WindowCall, over: str, whole: str) -> Value:
         if call.aggregate is not None:
-            made = call.aggregate
-            if call.filter is not None and made.filter is None:
-                made = replace(made, filter=call.filter)
-            return aggregate(self.scalars, made, over)
+            aggregate_call = call.aggregate
+            if call.filter is not None and aggregate_call.filter is None:
+                aggregate_call = replace(aggregate_call, filter=call.filter)
+            return aggregate(self.scalars, aggregate_call, over)
         scalars = self.scalars
         args = [scalars.compared(arg) for arg in call.args]
         written = ", ".join(arg.sql for arg in args)
@@ -393,6 +393,6 @@ class _Translator:
             case tree.Subquery(kind="any", test=tree.Call(proc=proc, args=(left, tree.ColumnRef(column=column)))) if (
                 proc in functions.equalities() and column == subquery.query.outputs[0].column and value.ratio is None
             ):
-                sought, found = in_one_type([self.scalars.compared(left), value])
+                sought, found = with_common_scale([self.scalars.compared(left), value])
                 return Value(f"({sought.sql} IN (SELECT {found.sql} FROM ({inner})))")
         raise UnfitError(f"a subquery with {subquery.kind}")

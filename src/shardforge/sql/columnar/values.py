@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, NamedTuple
 
 from shardforge.sql.types import oids
 
-_DAY_0: Final = datetime.date(2000, 1, 1)
-_MOMENT_0: Final = datetime.datetime(2000, 1, 1)  # noqa: DTZ001  # the copy's timestamps are all in UTC
+_EPOCH_DATE: Final = datetime.date(2000, 1, 1)
+_EPOCH_TIMESTAMP: Final = datetime.datetime(2000, 1, 1)  # noqa: DTZ001  # the copy's timestamps are all in UTC
 PLAIN_TYPES: Final = {
     oids.BOOL: "BOOLEAN",
     oids.INT2: "SMALLINT",
@@ -81,9 +81,9 @@ def literal(value: Any, type_oid: int) -> Value:
         return Value(quoted(value.rstrip(" ")))
     try:
         if type_oid == oids.DATE:
-            return Value(f"DATE '{_DAY_0 + datetime.timedelta(value)}'")
+            return Value(f"DATE '{_EPOCH_DATE + datetime.timedelta(value)}'")
         if type_oid in (oids.TIMESTAMP, oids.TIMESTAMPTZ):
-            return Value(f"TIMESTAMP '{_MOMENT_0 + datetime.timedelta(microseconds=value)}'")
+            return Value(f"TIMESTAMP '{_EPOCH_TIMESTAMP + datetime.timedelta(microseconds=value)}'")
     except OverflowError:
         raise UnfitError("a date beyond the year 9999") from None
     if type_oid == oids.UUID:

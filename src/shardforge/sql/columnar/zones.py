@@ -50,9 +50,9 @@ def named_zone(name: object) -> tz.Zone:
         raise UnfitError("an unknown time zone") from None  # the row executor reports it at the first row
 
 
-def local_time(zone: tz.Zone, moment: str) -> str:
+def local_time(zone: tz.Zone, timestamp: str) -> str:
     """Return SQL that converts a UTC timestamp to local time."""
-    return _shifted(zone, moment, "+", moment, of_local=False)
+    return _shifted(zone, timestamp, "+", timestamp, of_local=False)
 
 
 def utc_time(zone: tz.Zone, local: str) -> str:
@@ -64,9 +64,9 @@ def utc_time(zone: tz.Zone, local: str) -> str:
     return _shifted(zone, local, "-", local, of_local=True)
 
 
-def utc_time_as_at(zone: tz.Zone, local: str, moment: str) -> str:
-    """Return SQL that converts local time to UTC, using the offset at the UTC timestamp `moment`."""
-    return _shifted(zone, local, "-", moment, of_local=False)
+def utc_time_as_at(zone: tz.Zone, local: str, timestamp: str) -> str:
+    """Return SQL that converts local time to UTC, using the offset at the UTC timestamp `timestamp`."""
+    return _shifted(zone, local, "-", timestamp, of_local=False)
 
 
 def _shifted(zone: tz.Zone, time: str, sign: str, at: str, *, of_local: bool) -> str:
@@ -93,9 +93,9 @@ def _lists(name: str, of_local: bool) -> tuple[int, str, str]:
         raise UnfitError("a time zone that changes often")
     numbers = []
     for start in range(0, END, 1 << bits):
-        place = bisect_right(starts, start)
-        until = min([start + (1 << bits), *starts[place : place + 1]])
-        numbers.append(((place + 2) << bits) - until)  # lists are 1-based, and the sum carries at `until`
+        position = bisect_right(starts, start)
+        until = min([start + (1 << bits), *starts[position : position + 1]])
+        numbers.append(((position + 2) << bits) - until)  # lists are 1-based, and the sum carries at `until`
     return bits, f"('{numbers}'::BIGINT[])", f"('{[offset for _, offset in changes]}'::INTEGER[])"
 
 

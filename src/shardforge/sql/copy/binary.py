@@ -37,10 +37,10 @@ class BinaryReader:
 
     def __init__(self, width: int, *, started: bool = False) -> None:
         self._width = width
-        self._rest = b""
+        self._unparsed = b""
         self._pieces: list[bytes] = []
         self._size = 0
-        self._due = 0
+        self._parse_threshold = 0
         """Parsing waits until this many bytes are buffered, so that a large record is not rescanned for every piece."""
         self.started = started
         """Whether the header has been read."""
@@ -51,7 +51,7 @@ class BinaryReader:
         """Return the records that `data` completes."""
         self._pieces.append(data)
         self._size += len(data)
-        return [] if self._size < self._due else self.read()
+        return [] if self._size < self._parse_threshold else self.read()
 
     def finish(self) -> list[list[BinaryField]]:
         """Return the last records. A stream that ends at a record boundary needs no trailer."""
@@ -59,47 +59,47 @@ class BinaryReader:
         if self.failure is None:
             if not self.started:
                 self.failure = self._truncated_header()
-            elif len(self._rest) >= _COUNT.size:
+            elif len(self._unparsed) >= _COUNT.size:
                 self.failure = bad_format("unexpected EOF in COPY data")
         return records
 
     def read(self) -> list[list[BinaryField]]:
         """Return all complete records, regardless of how few bytes are buffered."""
-        self._rest = sliced.joined(self._pieces)
+        self._unparsed = sliced.joined(self._pieces)
         records: list[list[BinaryField]] = []
         try:
             if self.started or self._read_header():
-                if self._ended and self._rest:
+                if self._ended and self._unparsed:
                     raise bad_format("received copy data after EOF marker")
                 self._take_records(records)
         except QueryError as error:
             self.failure = error
-        self._pieces, self._size, self._due = [self._rest], len(self._rest), 2 * len(self._rest)
+        self._pieces, self._size, self._parse_threshold = [self._unparsed], len(self._unparsed), 2 * len(self._unparsed)
         return records
 
     def _read_header(self) -> bool:
         """Read the header, and return False if it is not complete yet."""
-        held = self._rest
-        if not SIGNATURE.startswith(held[: len(SIGNATURE)]):
+        buffered = self._unparsed
+        if not SIGNATURE.startswith(buffered[: len(SIGNATURE)]):
             raise bad_format("COPY file signature not recognized")
-        if len(held) < len(HEADER):
+        if len(buffered) < len(HEADER):
             return False
-        flags, extension = _WORDS.unpack_from(held, len(SIGNATURE))
+        flags, extension = _WORDS.unpack_from(buffered, len(SIGNATURE))
         if flags & _FLAG_OIDS:
             raise bad_format("invalid COPY file header (WITH OIDS)")
         if flags & _CRITICAL_FLAGS:
             raise bad_format("unrecognized critical flags in COPY file header")
         if extension < 0:
             raise bad_format("invalid COPY file header (missing length)")
-        if len(held) < len(HEADER) + extension:
+        if len(buffered) < len(HEADER) + extension:
             return False
-        self._rest = held[len(HEADER) + extension :]
+        self._unparsed = buffered[len(HEADER) + extension :]
         self.started = True
         return True
 
     def _truncated_header(self) -> QueryError:
         """Return the error for a stream that ends inside its header."""
-        length = len(self._rest) - len(SIGNATURE)
+        length = len(self._unparsed) - len(SIGNATURE)
         if length < 0:
             return bad_format("COPY file signature not recognized")
         if length < _LENGTH.size:
@@ -109,7 +109,7 @@ class BinaryReader:
         return bad_format("invalid COPY file header (wrong length)")
 
     def _take_records(self, records: list[list[BinaryField]]) -> None:
-        data, position, width = self._rest, 0, self._width
+        data, position, width = self._unparsed, 0, self._width
         while position + _COUNT.size <= len(data):
             (count,) = _COUNT.unpack_from(data, position)
             if count == -1:
@@ -125,7 +125,7 @@ class BinaryReader:
                 break
             fields, position = read
             records.append(fields)
-        self._rest = data[position:]
+        self._unparsed = data[position:]
 
     def _record(self, data: bytes, position: int) -> tuple[list[BinaryField], int] | None:
         fields: list[BinaryField] = []

@@ -58,7 +58,7 @@ from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.replication.storages import note_storages
-from shardforge.sql.ddl.tables.truncate import is_as_truncated
+from shardforge.sql.ddl.tables.truncate import is_truncate_no_op
 from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
 from shardforge.sql.execute.write_guard import check_write
@@ -84,7 +84,7 @@ def fits(session: SessionState, into: Insertion) -> bool:
     root, form = into.executable.plan.root, into.form
     assert isinstance(root, nodes.Insert), "a COPY inserts"
     change = root.change
-    understood = CopyFormat(
+    supported = CopyFormat(
         binary=form.binary,
         csv=form.csv,
         delimiter=form.delimiter,
@@ -95,7 +95,7 @@ def fits(session: SessionState, into: Insertion) -> bool:
     )
     return (
         bool(into.columns)
-        and form == understood
+        and form == supported
         and not (form.binary and into.context.eval.settings.client_encoding != UTF8)
         and COPY_BY_WORKER.allows(features_of_change(change), fast_paths=session.settings.fast_paths)
         and not into.executable.precautions.singly
@@ -131,8 +131,8 @@ class BulkCopyIn:
         self._into = into
         self._rows: CopyIn | None = None
         """The row-by-row reader, once all remaining input goes to it."""
-        self._by_rows = CopyIn(into)
-        self._again = again
+        self._row_reader = CopyIn(into)
+        self._prepare_again = again
         self._held: list[bytes] = []
         self._size = 0
         self._limit = choice.COPY_BYTES
@@ -166,7 +166,7 @@ class BulkCopyIn:
         if self._rows is None and isinstance(self._load, _Load):
             if await self._load.finish():
                 return f"COPY {self._load.rows}"
-            await self._begin_again(self._load)
+            await self._reinsert_by_rows(self._load)
         encoded = self._load if isinstance(self._load, EncodedRows) else None
         if self._rows is None and encoded is not None:
             await encoded.stored()
@@ -204,8 +204,8 @@ class BulkCopyIn:
 
     async def _begin(self, lines: int = 0, *, exact: bool = True) -> _Load | EncodedRows | None:
         """Start a worker that reads the stream after `lines` lines. Returns None to use the row-by-row path."""
-        session, into, rows = self._session, self._into, self._by_rows
-        as_files = exact and self._load is None and await _takes_files(session, into)
+        session, into, rows = self._session, self._into, self._row_reader
+        as_files = exact and self._load is None and await _can_ingest_files(session, into)
         defaults = await defaults_of(session, rows) if exact else None
         workers = session.bulk.choose("copy", self._size, exact=defaults is not None)
         if workers is None or defaults is None:
@@ -245,7 +245,7 @@ class BulkCopyIn:
     def _use(self, into: Insertion) -> None:
         """Switch to this INSERT. Its format records how the stream began, for the readers of later rows."""
         self._into = into
-        self._by_rows = CopyIn(into)
+        self._row_reader = CopyIn(into)
 
     async def _await_worker(self) -> None:
         """Wait until the worker has processed its current block, and raise any error from it."""
@@ -255,54 +255,54 @@ class BulkCopyIn:
 
     async def _row_by_row(self) -> CopyIn:
         """Switch to `CopyIn` for the buffered input and everything after it."""
-        rows = self._rows = self._rows or self._by_rows
+        rows = self._rows = self._rows or self._row_reader
         held, self._held = self._held, []
         for data in held:
             await rows.feed(data)
         return rows
 
     async def _take(self, load: _Load | EncodedRows, data: bytes, *, final: bool) -> None:
-        left = await load.take(data, final=final)
+        unprocessed = await load.take(data, final=final)
         if isinstance(load, EncodedRows):
-            if left is not None:
-                self._held.insert(0, left)
+            if unprocessed is not None:
+                self._held.insert(0, unprocessed)
                 await self._row_by_row()
             return
         if load.twice:
-            await self._blame(load)
-        if left is None:
+            await self._raise_duplicate(load)
+        if unprocessed is None:
             return
         if load.rows and not await load.finish():
-            self._held.insert(0, left)
-            await self._begin_again(load)
+            self._held.insert(0, unprocessed)
+            await self._reinsert_by_rows(load)
             return
         if load.rows:  # the remaining rows are inserted into the new storage
-            self._use((await self._again())._replace(form=self._into.form))
-        self._by_rows.go_on(load.lines, load.rows)
+            self._use((await self._prepare_again())._replace(form=self._into.form))
+        self._row_reader.go_on(load.lines, load.rows)
         await load.close()
         self._load = encoded = await self._begin(load.lines)
         if encoded is None:
-            self._held.insert(0, left)
+            self._held.insert(0, unprocessed)
             await self._row_by_row()
         else:
-            await self._take(encoded, left, final=final)
+            await self._take(encoded, unprocessed, final=final)
 
-    async def _begin_again(self, load: _Load) -> None:
+    async def _reinsert_by_rows(self, load: _Load) -> None:
         """Fall back to inserting the loaded rows one by one, because other transactions are using the table."""
-        load.defaults.give_back_all()
-        self._by_rows.go_on(int(self._into.form.header), 0)
+        load.defaults.release_all_blocks()
+        self._row_reader.go_on(int(self._into.form.header), 0)
         async for data in load.all_lines():
-            await self._by_rows.feed(data)
+            await self._row_reader.feed(data)
         await self._row_by_row()
 
-    async def _blame(self, load: _Load) -> None:
+    async def _raise_duplicate(self, load: _Load) -> None:
         """Replay the two rows with the same key, so that the second one raises the error."""
-        load.defaults.give_back_all()  # otherwise a sequence might be exhausted first
+        load.defaults.release_all_blocks()  # otherwise a sequence might be exhausted first
         for row in load.twice:
             line, number = await load.line_of(row, self._into)
-            self._by_rows.go_on(number, row)
-            await self._by_rows.feed(line)
-            await self._by_rows.finish()
+            self._row_reader.go_on(number, row)
+            await self._row_reader.feed(line)
+            await self._row_reader.finish()
         raise serialization_failure()  # two different keys had the same hash, which is extremely unlikely
 
 
@@ -329,28 +329,28 @@ class _Load:
         The caller must then process that input and everything after it.
         """
         numbers = await self.defaults.allocate(await self._work.call("read", data, final, kind=int))
-        found: Progress = await self._work.call("gather", numbers, kind=Progress)
-        left = found.left or None
-        if left:
-            self.defaults.give_back_last()
+        progress: Progress = await self._work.call("gather", numbers, kind=Progress)
+        unprocessed = progress.left or None
+        if unprocessed:
+            self.defaults.release_last_block()
         try:
-            await self._adder.add(found)
-            if found.done:
+            await self._adder.add(progress)
+            if progress.done:
                 await self._adder.finish()
         except DuplicateKeyError as error:
             self.twice = error.rows
-        self.rows, self.lines = found.rows, found.lines
-        return left
+        self.rows, self.lines = progress.rows, progress.lines
+        return unprocessed
 
     async def line_of(self, row: int, into: Insertion) -> tuple[bytes, int]:
         """Return the line or tuple of a row, and the number of lines or tuples before it."""
-        before, data, place = await self._work.call("line_of", row, kind=tuple[int, bytes, int])
+        before, data, index = await self._work.call("line_of", row, kind=tuple[int, bytes, int])
         if into.form.binary:
-            return tuple_at(data, len(into.columns), place), before + place
+            return tuple_at(data, len(into.columns), index), before + index
         reader = LineReader(into.form)
         lines = [*reader.feed(data), *reader.finish()]
-        return (lines[place] + into.form.line_end).encode(), before + place + sum(
-            line.count("\n") for line in lines[:place]
+        return (lines[index] + into.form.line_end).encode(), before + index + sum(
+            line.count("\n") for line in lines[:index]
         )
 
     async def all_lines(self) -> AsyncIterator[bytes]:
@@ -368,7 +368,7 @@ class _Load:
         ddl, rows = self._ddl, self.rows
         if not rows:
             return True
-        if not _is_private(ddl, self._old) and not await self._alone():
+        if not _is_private(ddl, self._old) and not await self._lock_if_unchanged():
             return False
         check_write(ddl.ctx.execution.session, self._old)
         if self._new.indexes[0].columns[-1].column_id == ROWID_COLUMN:
@@ -383,7 +383,7 @@ class _Load:
         ddl.transaction.begin_statement()  # later statements see the rows
         return True
 
-    async def _alone(self) -> bool:
+    async def _lock_if_unchanged(self) -> bool:
         """Lock the table exclusively, and return whether that succeeded and it is still unchanged and empty."""
         ddl, old, mode = self._ddl, self._old, TableLockMode.ACCESS_EXCLUSIVE
         try:
@@ -417,10 +417,10 @@ def _is_private(ddl: Ddl, table: Table) -> bool:
 
 async def _was_truncated(ddl: Ddl, table: Table) -> bool:
     """Whether the table is in the state left by a TRUNCATE in this transaction that had nothing to remove."""
-    return not ddl.admits_writers(table) and await is_as_truncated(ddl, table)
+    return not ddl.admits_writers(table) and await is_truncate_no_op(ddl, table)
 
 
-async def _takes_files(session: SessionState, into: Insertion) -> bool:
+async def _can_ingest_files(session: SessionState, into: Insertion) -> bool:
     """Whether the rows can go into new storage, which then replaces the table's."""
     ddl = Ddl(SessionDdl(session))
     return (

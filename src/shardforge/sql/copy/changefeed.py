@@ -137,7 +137,7 @@ async def _rows(session: SessionState, relation: Node, table: Table, options: Op
         if options.initial_scan:
             async with aclosing(rows_at(coordinator, space, feed.position)) as chunks:
                 async for chunk in chunks:
-                    guard.check_present()
+                    guard.check_current()
                     yield [(feed.position, "initial", None, write(row)) for _, row in chunk]
             yield [(feed.position, "resolved", None, None)]
         while feed.position < last:
@@ -146,7 +146,7 @@ async def _rows(session: SessionState, relation: Node, table: Table, options: Op
                 until = min(await coordinator.oracle.next(), last)
                 await guard.advance(until)
                 async for batch in changes(feed, until):
-                    guard.check_present()
+                    guard.check_current()
                     yield [(c.timestamp, _event(c.before, c.after), write(c.before), write(c.after)) for c in batch]
                 left = (end - clock.monotonic_ns()) / 1e9
                 if left < COALESCE_SECONDS or feed.position >= last:

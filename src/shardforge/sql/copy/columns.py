@@ -66,21 +66,21 @@ class ColumnsOut:
             for rows, _ in _pieces(self._outcome.rows or ()):
                 yield self._record_batch(rows)
             return
-        held: list[Row] = []
-        held_bytes = 0
+        buffered: list[Row] = []
+        buffered_bytes = 0
         async for found in self._outcome.batches:
             if isinstance(found, pa.RecordBatch):
                 for batch in bounded(found):
                     yield batch
                 continue
             for rows, size in _pieces(found):
-                if held and (len(held) + len(rows) > BATCH_ROWS or held_bytes + size > BATCH_BYTES):
-                    yield self._record_batch(held)
-                    held, held_bytes = [], 0
-                held += rows
-                held_bytes += size
-        if held:
-            yield self._record_batch(held)
+                if buffered and (len(buffered) + len(rows) > BATCH_ROWS or buffered_bytes + size > BATCH_BYTES):
+                    yield self._record_batch(buffered)
+                    buffered, buffered_bytes = [], 0
+                buffered += rows
+                buffered_bytes += size
+        if buffered:
+            yield self._record_batch(buffered)
 
     def _record_batch(self, rows: Sequence[Row]) -> pa.RecordBatch:
         if not self._writers:
@@ -133,7 +133,7 @@ class ColumnsIn:
         """Read the complete file, store its rows, and return the command tag."""
         with self._file, self._file.opened() as opened:
             file = on_thread(FileReader, self._form, opened)
-            places = self._match_columns(file.schema)
+            sources = self._match_columns(file.schema)
             if file.truncated:
                 message = f'column "{min(file.truncated)}" has nanoseconds, which cannot be read from this file'
                 detail = "The file also has INT96 timestamps outside the years 1677 to 2262."
@@ -141,7 +141,7 @@ class ColumnsIn:
                 raise QueryError(message, "22003", detail=detail, hint=hint)
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
-                await self._stream.feed(on_thread(as_csv, batch, places))
+                await self._stream.feed(on_thread(as_csv, batch, sources))
             if file.lacks_end:  # the format allows that, but it is the only sign of truncation between batches
                 hint = "Close the stream's writer, or use shardforge import --append --accept truncation."
                 raise QueryError("the Arrow stream has no end marker, so rows may be missing", "22P04", hint=hint)
@@ -156,23 +156,23 @@ class ColumnsIn:
 
         Returns each one's index and the function that converts it to text.
         """
-        names, wanted = schema.names, [column.name for column in self._columns]
+        names, expected = schema.names, [column.name for column in self._columns]
         for name in names:
-            if name not in wanted:
-                hint = f"COPY {self._table} takes the columns {', '.join(wanted)}."
+            if name not in expected:
+                hint = f"COPY {self._table} takes the columns {', '.join(expected)}."
                 raise QueryError(f'the file has a column "{name}", which is not to be copied', "22P04", hint=hint)
             if names.count(name) > 1:
                 raise QueryError(f'the file has several columns "{name}"', "22P04")
-        for name in wanted:
+        for name in expected:
             if name not in names:
                 hint = f"List the file's columns: COPY {self._table} ({', '.join(names)})."
                 raise QueryError(f'the file has no column "{name}"', "22P04", hint=hint)
-        places = []
+        sources = []
         for column in self._columns:
             try:
                 texts = texts_of(schema.field(column.name).type, column.type_oid)
             except QueryError as error:
                 error.context = f"COPY {self._table}, column {column.name}"
                 raise
-            places.append((names.index(column.name), texts))
-        return places
+            sources.append((names.index(column.name), texts))
+        return sources

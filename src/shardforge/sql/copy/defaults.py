@@ -22,7 +22,7 @@ from shardforge.sql.session.state import SessionState
 _NEXTVAL: Final = 1574
 _NARROWING: Final = (480, 714)
 """The oids of the casts from bigint to integer and to smallint. The worker checks that each number is in range."""
-_NO_NUMBER: Final = ("2200H", "22003")
+_SEQUENCE_ERRORS: Final = ("2200H", "22003")
 """The errors for an exhausted sequence, and for a value that is out of range for the column."""
 
 
@@ -62,7 +62,7 @@ class Defaults:
                 block.append(_Range(sequence, evaluate(), 1))  # runs all of nextval's checks, and sets lastval
                 await self._state.user.locked(sequence.id, partial(self._allocate, rows - 1, block))
         except QueryError as error:
-            if error.sqlstate not in _NO_NUMBER:
+            if error.sqlstate not in _SEQUENCE_ERRORS:
                 raise
         return {
             column: [(first, source.increment, length) for source, first, length in block if source.id == sequence.id]
@@ -76,15 +76,15 @@ class Defaults:
             self._state.current[sequence.id] = first + (length - 1) * sequence.increment
             count -= length
 
-    def give_back_last(self) -> None:
+    def release_last_block(self) -> None:
         """Return the last block's values to their sequences, before its rows are retried on the row-by-row path."""
         for sequence, first, length in reversed(self._blocks.pop()):  # only the latest values can be returned
             self._store.give_back(sequence, first, length)
 
-    def give_back_all(self) -> None:
+    def release_all_blocks(self) -> None:
         """Return the values of all blocks to their sequences."""
         while self._blocks:
-            self.give_back_last()
+            self.release_last_block()
 
 
 async def defaults_of(session: SessionState, rows: CopyIn) -> Defaults | None:

@@ -50,13 +50,13 @@ class EncodedRows:
         """The number of lines that the worker has not counted. It is added to the worker's line numbers."""
         self._row_numbers = row_numbers
         self._storage = storage_number(sent.table)
-        self._numbered = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
+        self._has_rowid = sent.table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._unread = unread
         self._begun = False
         self.kept = False
         """Whether the worker is keeping rows for the transaction's commit."""
         self._source = Source(work.write, work.blocking)
-        self._writing: asyncio.Task[None] | None = None
+        self._write_task: asyncio.Task[None] | None = None
         self._ended = False
 
     @property
@@ -74,8 +74,8 @@ class EncodedRows:
             return None
         count: int = await self._work.call("read", data, final, kind=int)
         numbers = await self._defaults.allocate(count)
-        if self._numbered and count:
-            numbers[ROWID_COLUMN] = [(await self._row_numbers.rowid_block(self._storage, count), 1, count)]
+        if self._has_rowid and count:
+            numbers[ROWID_COLUMN] = [(await self._row_numbers.reserve_rowids(self._storage, count), 1, count)]
         keep = self.kept or (self._unread and self._begun and not final)  # a small last block is written normally
         keep = keep and self._into.may_load
         encoded: Encoded = await self._work.call("encode", numbers, keep, kind=Encoded)
@@ -88,7 +88,7 @@ class EncodedRows:
         if encoded.reading is Reading.LEFT:
             await self._read_by_rows(encoded)
         else:
-            self._writing = spawn(self._write(encoded), name="COPY")
+            self._write_task = spawn(self._write(encoded), name="COPY")
         return None
 
     async def _read_by_rows(self, encoded: Encoded) -> None:
@@ -96,7 +96,7 @@ class EncodedRows:
 
         The preallocated values are released first, so that rows receive theirs in line order.
         """
-        self._defaults.give_back_last()
+        self._defaults.release_last_block()
         self._row_numbers.forget_rowids(self._storage)
         self._into.go_on(self._lines + encoded.line, self._into.rows)
         await preemptible(self._into.feed(encoded.data))
@@ -109,11 +109,11 @@ class EncodedRows:
 
     async def stored(self) -> None:
         """Wait until the previous block is stored, and raise its error if it has one."""
-        writing, self._writing = self._writing, None
+        writing, self._write_task = self._write_task, None
         if writing is not None:
             await writing
 
     async def close(self) -> None:
         """Stop writing, and release the worker."""
-        await cancel_all([self._writing])
+        await cancel_all([self._write_task])
         await self._work.close()

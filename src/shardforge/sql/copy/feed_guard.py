@@ -78,9 +78,9 @@ class FeedGuard:
         self._relation = relation
         self._table = table
         self._log = log
-        self._then = then
+        self._past_catalog = then
         """The catalog at the position of `_log`."""
-        self._checked = 0
+        self._checked_version = 0
         """The version of the current catalog that last passed the checks."""
         # No column grant covers attnum 0, so this requires SELECT on the whole table.
         self._needs = (Need("r", table.id, "r", frozenset({0})),)
@@ -100,7 +100,7 @@ class FeedGuard:
         stack.callback(store.listeners.remove, wake)
         await store.catch_up()
         guard = cls(session, relation, table, log, await store.past.at(session.catalog, feed.position))
-        guard.check_present()
+        guard.check_current()
         guard._check_former_name()
         guard._check_then()
         return guard
@@ -112,43 +112,43 @@ class FeedGuard:
                 revision = await run_preemptible(journal.entry_of, change.after)
                 if revision is not None and revision.changes:
                     await self._session.instance.catalog.reach(revision.position)
-                    self._then = await run_preemptible(self._then.advanced, revision.changes)
-                    self.check_present()
+                    self._past_catalog = await run_preemptible(self._past_catalog.advanced, revision.changes)
+                    self.check_current()
                     self._check_then()
-        self.check_present()
+        self.check_current()
 
-    def check_present(self) -> None:
+    def check_current(self) -> None:
         """Raise 42501 if the user has lost a privilege, and 0A000 if the name no longer refers to the table."""
         session = self._session
         catalog = session.catalog
-        if catalog.definitions_version == self._checked:
+        if catalog.definitions_version == self._checked_version:
             return
         rights.require_role(session.reader(), catalog)
         _require_readable(session, catalog.table_by_id(self._table.id) or self._table)
         found = self._named(catalog, session.search_path)
         if found is None or found.id != self._table.id:
-            raise self._other_table()
-        self._checked = catalog.definitions_version
+            raise self._table_changed_error()
+        self._checked_version = catalog.definitions_version
 
     def _check_then(self) -> None:
-        reader, present = self._session.reader(), self._session.catalog
-        if not reader.is_superuser(present):
-            rights.require(reader, self._needs, (), present, self._then, is_past=True)
+        reader, current = self._session.reader(), self._session.catalog
+        if not reader.is_superuser(current):
+            rights.require(reader, self._needs, (), current, self._past_catalog, is_past=True)
 
     def _check_former_name(self) -> None:
         """Reject a cursor at which the name referred to another table.
 
         A name that referred to no table is accepted, because the feed's table was then renamed or moved since.
         """
-        session, then = self._session, self._then
-        paths = [names_of(then, session.settings, session.process_id).path]
-        before, now = self._default_path(then), self._default_path(session.catalog)
+        session, past_catalog = self._session, self._past_catalog
+        paths = [names_of(past_catalog, session.settings, session.process_id).path]
+        before, now = self._default_path(past_catalog), self._default_path(session.catalog)
         if before != now and session.settings.search_path == now:  # the consumer probably used the old default
-            paths.append(names_of(then, session.settings, session.process_id, before).path)
+            paths.append(names_of(past_catalog, session.settings, session.process_id, before).path)
         for path in paths:
-            found = self._named(then, path)
+            found = self._named(past_catalog, path)
             if found is not None and found.id != self._table.id:
-                raise self._other_table()
+                raise self._table_changed_error()
 
     def _default_path(self, catalog: CatalogSnapshot) -> str:
         """Return the search_path that a new session of this login gets from ALTER ROLE and ALTER DATABASE."""
@@ -163,6 +163,6 @@ class FeedGuard:
         except QueryError:  # there is no such schema
             return None
 
-    def _other_table(self) -> QueryError:
+    def _table_changed_error(self) -> QueryError:
         name = self._relation["relname"]
         return unsupported(f'a change feed across a change of the table that "{name}" names', hint=RESTART_HINT)

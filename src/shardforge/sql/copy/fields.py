@@ -10,10 +10,10 @@ from collections.abc import Callable
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.sliced import joined
-from shardforge.sql.bulk.escapes import has_numbers, unescaped, unescaped_bytes
+from shardforge.sql.bulk.escapes import has_byte_escapes, unescaped, unescaped_bytes
 from shardforge.sql.copy.format import DEFAULT_FIELD, CopyFormat, Field
 from shardforge.sql.copy.lines import bad_format
-from shardforge.sql.copy.long import converted, portions, stretch_end
+from shardforge.sql.copy.long import converted, match_end, portions
 from shardforge.sql.types.encodings import decode
 
 FieldReader = Callable[[str], list[Field]]
@@ -33,14 +33,14 @@ def _text_reader(form: CopyFormat) -> FieldReader:
     lengths = set(map(len, markers))
     escaped_delimiter = "\\" + delimiter
     mark = re.escape(delimiter)
-    one = rf"[^\\{mark}]*+(?:\\.?[^\\{mark}]*+)*+"
-    field, alone = re.compile(rf"(?:^|{mark})({one})", re.DOTALL), re.compile(one, re.DOTALL)
+    field_pattern = rf"[^\\{mark}]*+(?:\\.?[^\\{mark}]*+)*+"
+    field, single_field = re.compile(rf"(?:^|{mark})({field_pattern})", re.DOTALL), re.compile(field_pattern, re.DOTALL)
 
     def read_long(line: str) -> list[Field]:
         fields: list[Field] = []
         start = 0
         while True:
-            end = stretch_end(alone, line, start, "\\")
+            end = match_end(single_field, line, start, "\\")
             raw = line[start:end] if end - start in lengths else None
             fields.append(markers[raw] if raw in markers else _unescaped(line, start, end))
             if end == len(line):
@@ -64,7 +64,7 @@ def _unescaped(line: str, start: int, end: int) -> str:
     if end - start <= sliced.PIECE:
         raw = line[start:end]
         return unescaped(raw) if "\\" in raw else raw
-    if any(map(has_numbers, portions(line, start, end, "\\"))):
+    if any(map(has_byte_escapes, portions(line, start, end, "\\"))):
         return decode(joined(list(map(unescaped_bytes, portions(line, start, end, "\\")))))
     return converted(line, start, end, "\\", unescaped)
 
@@ -116,14 +116,14 @@ def _csv_reader(form: CopyFormat) -> FieldReader:
             quoted = False
             while at < len(line) and line[at] != delimiter:
                 if line[at] == quote:
-                    end = stretch_end(inside_one, line, at + 1, escape)
+                    end = match_end(inside_one, line, at + 1, escape)
                     if end == len(line):
                         raise bad_format("unterminated CSV quoted field")
                     pieces.append(converted(line, at + 1, end, escape, body_of))
                     quoted = True
                     at = end + 1
                 else:
-                    end = stretch_end(outside_one, line, at, quote)
+                    end = match_end(outside_one, line, at, quote)
                     pieces.append(line[at:end])
                     at = end
             fields.append(("".join(pieces), quoted))

@@ -56,7 +56,7 @@ class CopyFormat:
     on_error: OnError | None = None
 
 
-OF_COLUMNS: Final = CopyFormat(csv=True, delimiter=",", null="")
+COLUMNAR_CSV: Final = CopyFormat(csv=True, delimiter=",", null="")
 """The intermediate format through which the rows of Arrow and Parquet files are loaded."""
 
 LineWriter = Callable[[Sequence[Field]], str]

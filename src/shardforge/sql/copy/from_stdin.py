@@ -85,13 +85,13 @@ class CopyIn:
             for attnum, value in (root.change.domains if skipped else ())
         }
         """The domain checks of the columns, if a row that fails one should be skipped."""
-        self._skipped_places: list[int] = []
+        self._skipped_indexes: list[int] = []
         """The indexes in `_held` of the lines that were skipped."""
-        self._header_due = form.header
+        self._header_pending = form.header
         self._rows: list[tuple[Any, ...]] = []
         self._held: list[Item] = []
         """The input that `_rows` were parsed from, for error messages."""
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         self._line = 0
         """The number of lines that precede those in `_held`."""
         self._count = 0
@@ -124,7 +124,7 @@ class CopyIn:
             if start:
                 await yield_now()
             piece = data[start : start + PIECE_BYTES] if len(data) > PIECE_BYTES else data
-            self._held_bytes += len(piece)
+            self._buffered_bytes += len(piece)
             await self._take(self._stream.feed(piece))
 
     @property
@@ -135,17 +135,17 @@ class CopyIn:
     def go_on(self, lines: int, rows: int) -> None:
         """Continue after `lines` lines and `rows` rows that a worker has stored."""
         self._line, self._count = lines, rows
-        self._header_due = self._header_due and not lines
+        self._header_pending = self._header_pending and not lines
 
     async def insert(self, encoded: Encoded, source: Source) -> None:
         """Insert rows that a worker has encoded. If the worker keeps them, `source` writes their files later."""
-        blame = partial(self._blame_line, encoded.data)
+        blame = partial(self._add_block_context, encoded.data)
         self._count += await self.copied.insert_encoded(encoded.portions, blame, source if encoded.kept else None)
 
-    def _blame_line(self, data: bytes, offset: int, error: DatabaseError) -> None:
+    def _add_block_context(self, data: bytes, offset: int, error: DatabaseError) -> None:
         reader = _stream_reader(self._form, self.columns)
         self._held, self._stream = [*reader.feed(data), *reader.finish()], reader
-        self._blame(offset, error)
+        self._add_error_context(offset, error)
 
     async def flush(self) -> bool:
         """Insert the buffered rows. Returns False if the end-of-data marker has been read."""
@@ -170,11 +170,11 @@ class CopyIn:
     # ---------------------------------------------------------------- reading
 
     async def _take(self, items: Sequence[Item]) -> None:
-        if self._header_due and items:
-            self._header_due = False
+        if self._header_pending and items:
+            self._header_pending = False
             header, *items = items
             self._check_header(header)
-            self._line += 1 + header.count(self._inner_end())
+            self._line += 1 + header.count(self._quoted_newline())
         try:
             if self._form.default is not None or self._domains or not self._read_columns(items):
                 self._read_rows(items)
@@ -182,9 +182,9 @@ class CopyIn:
                 raise self._with_line_number(self._stream.failure)
         except DatabaseError:
             # A constraint violation in the rows that precede the unparsable line is reported first.
-            await self.copied.check(self._rows, self._blame)
+            await self.copied.check(self._rows, self._add_error_context)
             raise
-        if len(self._held) >= BATCH_ROWS or self._held_bytes >= BATCH_BYTES:
+        if len(self._held) >= BATCH_ROWS or self._buffered_bytes >= BATCH_BYTES:
             await self._flush()
 
     def _with_line_number(self, failure: QueryError) -> QueryError:
@@ -212,9 +212,9 @@ class CopyIn:
 
     def _read_rows(self, items: Sequence[Item]) -> None:
         """Parse the fields row by row, so that an error can report its line and column."""
-        line, inner = self._line_of(len(self._held) - 1), self._inner_end()
+        line, inner = self._line_of(len(self._held) - 1), self._quoted_newline()
         for item in each(items):
-            place = len(self._held)
+            index = len(self._held)
             line += 1 + (item.count(inner) if self._form.csv else 0)
             self._held.append(item)
             try:
@@ -223,15 +223,15 @@ class CopyIn:
                     raise bad_format("extra data after last expected column")
                 self._check_markers(fields)
             except QueryError as error:
-                error.context = self._place(place, item)
+                error.context = self._place(index, item)
                 raise
             values = self._values(fields, line)
             if values is None:
-                self._skipped_places.append(place)
+                self._skipped_indexes.append(index)
                 continue
             if len(values) < len(self._names):
                 missing = bad_format(f'missing data for column "{self._names[len(values)]}"')
-                missing.context = self._place(place, item)
+                missing.context = self._place(index, item)
                 raise missing
             self._rows.append(tuple(values))
 
@@ -284,16 +284,16 @@ class CopyIn:
     async def _flush(self) -> None:
         rows = self._rows
         if rows:
-            self._count += await self.copied.insert(rows, self._blame)
+            self._count += await self.copied.insert(rows, self._add_error_context)
         self._line = self._line_of(len(self._held) - 1) if self._held else self._line
-        self._rows, self._held, self._skipped_places, self._held_bytes = [], [], [], 0
+        self._rows, self._held, self._skipped_indexes, self._buffered_bytes = [], [], [], 0
 
-    def _blame(self, offset: int, error: DatabaseError) -> None:
+    def _add_error_context(self, offset: int, error: DatabaseError) -> None:
         """Add the line of the row at `offset` to an error's context."""
-        for gap in self._skipped_places:
+        for gap in self._skipped_indexes:
             offset += gap <= offset
-        late = error.sqlstate == "23505"  # PostgreSQL reports only the line number for this error
-        error.context = self._place(offset, None if late else self._held[offset])
+        omit_text = error.sqlstate == "23505"  # PostgreSQL reports only the line number for this error
+        error.context = self._place(offset, None if omit_text else self._held[offset])
 
     # ---------------------------------------------------------------- line numbers
 
@@ -301,22 +301,22 @@ class CopyIn:
         """Return the line number of a buffered line. Line ends inside quotes are counted too."""
         number = self._line + offset + 1
         if self._form.csv:
-            inner = self._inner_end()
+            inner = self._quoted_newline()
             number += sum(line.count(inner) for line in self._held[: offset + 1])
         return number
 
-    def _inner_end(self) -> str:
+    def _quoted_newline(self) -> str:
         """Return the character that counts as a line end inside quotes."""
         return "\n" if isinstance(self._stream, LineReader) and self._stream.eol == "\n" else "\r"
 
     def _place(self, offset: int, shown: Item = None) -> str:
         """Return an error context, such as `COPY t, line 2: "x"`. The text is omitted if it is not known."""
-        before = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
-        return _with_text(f"COPY {self._table}, line {before}", shown)
+        line_number = self._line_of(offset) if offset < len(self._held) else self._line_of(offset - 1) + 1
+        return _with_text(f"COPY {self._table}, line {line_number}", shown)
 
 
-def _with_text(place: str, shown: Item) -> str:
-    return f'{place}: "{_cut(shown)}"' if isinstance(shown, str) else place
+def _with_text(context: str, text: Item) -> str:
+    return f'{context}: "{_cut(text)}"' if isinstance(text, str) else context
 
 
 def _stream_reader(form: CopyFormat, width: int) -> LineReader | BinaryReader:

@@ -14,7 +14,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.copy.format import CopyFormat
-from shardforge.sql.copy.long import stretch_end
+from shardforge.sql.copy.long import match_end
 from shardforge.sql.types.encodings import Decoder
 
 _TEXT_LINE = re.compile(r"[^\\\r\n]*+(?:\\[^.][^\\\r\n]*+)*+", re.DOTALL)
@@ -43,10 +43,10 @@ class _CsvLine:
             assert found is not None, "a line may be empty"
             return found.end()
         while True:
-            opening = stretch_end(self._outside, text, start, self._quote)
+            opening = match_end(self._outside, text, start, self._quote)
             if text[opening : opening + 1] != self._quote:
                 return opening
-            closing = stretch_end(self._inside, text, opening + 1, self._escape)
+            closing = match_end(self._inside, text, opening + 1, self._escape)
             if closing == len(text):
                 return opening
             start = closing + 1
@@ -54,7 +54,7 @@ class _CsvLine:
 
 def _text_end(text: str, start: int) -> int:
     """Return where the line at `start` ends in the text format."""
-    return stretch_end(_TEXT_LINE, text, start, "\\")
+    return match_end(_TEXT_LINE, text, start, "\\")
 
 
 def bad_format(message: str, *, hint: str = "") -> QueryError:
@@ -76,7 +76,7 @@ class LineReader:
         self._decoder = Decoder(form.encoding)
         self._pieces: list[str] = []
         self._size = 0
-        self._due = 0
+        self._parse_threshold = 0
         """Parsing waits until this many characters are buffered, so that a long line is not rescanned per piece."""
         self.eol = form.line_end
         """The line terminator. It is empty until the first line has ended."""
@@ -97,14 +97,14 @@ class LineReader:
             return []
         self._pieces.append(text)
         self._size += len(text)
-        broken = self._decoder.failure
-        if self._size < self._due and not final and broken is None:
+        decode_error = self._decoder.failure
+        if self._size < self._parse_threshold and not final and decode_error is None:
             return []
-        held = "".join(self._pieces)
-        lines, rest = self._cut(held, final=final and broken is None)
-        self._pieces, self._size, self._due = [rest], len(rest), 2 * len(rest)
-        if broken is not None:
-            self._fail(broken)
+        buffered = "".join(self._pieces)
+        lines, rest = self._cut(buffered, final=final and decode_error is None)
+        self._pieces, self._size, self._parse_threshold = [rest], len(rest), 2 * len(rest)
+        if decode_error is not None:
+            self._fail(decode_error)
         return lines
 
     def _fail(self, error: QueryError) -> None:
@@ -114,9 +114,9 @@ class LineReader:
 
     def _cut(self, text: str, *, final: bool) -> tuple[list[str], str]:
         """Return the complete lines of a text, and the rest."""
-        self.eol = self.eol or self._first_end(text, final=final)
+        self.eol = self.eol or self._first_terminator(text, final=final)
         if len(text) > sliced.PIECE and not (self.eol and self.eol in text[: sliced.PIECE]):
-            lines, rest = self._cut_with_care(text, final=final)
+            lines, rest = self._split_lines_slow(text, final=final)
         elif self.eol and self._is_plain(text):
             yield_point()
             lines = text.split(self.eol)
@@ -124,7 +124,7 @@ class LineReader:
         elif not self.eol and "\n" not in text and "\r" not in text and "\\." not in text:
             lines, rest = [], text
         else:
-            lines, rest = self._cut_with_care(text, final=final)
+            lines, rest = self._split_lines_slow(text, final=final)
         if final and rest:
             lines.append(rest)
             rest = ""
@@ -142,7 +142,7 @@ class LineReader:
             return "\n" not in text
         return text.count("\r") == text.count("\n") == text.count("\r\n")
 
-    def _first_end(self, text: str, *, final: bool) -> str:
+    def _first_terminator(self, text: str, *, final: bool) -> str:
         """Return the first line's terminator, or "" if it cannot be determined yet."""
         ends = [at for at in (text.find("\n"), text.find("\r")) if at >= 0]
         if not ends:
@@ -152,13 +152,13 @@ class LineReader:
         else:
             at = min(ends)
             if text[at - 1 : at] == "\\":  # it may be an escaped part of the data
-                at = stretch_end(_TEXT_TO_END, text, 0, "\\")
+                at = match_end(_TEXT_TO_END, text, 0, "\\")
         end_of_line = text[at : at + 2]
         if end_of_line[:1] not in ("\r", "\n") or (end_of_line == "\r" and not final):
             return ""
         return end_of_line if end_of_line == "\r\n" else end_of_line[0]
 
-    def _cut_with_care(self, text: str, *, final: bool) -> tuple[list[str], str]:
+    def _split_lines_slow(self, text: str, *, final: bool) -> tuple[list[str], str]:
         lines: list[str] = []
         start, eol = 0, self.eol
         while True:
@@ -173,7 +173,7 @@ class LineReader:
             if text.startswith("\\.", end):
                 return self._end_of_data(lines, text, start, end, final=final)
             if text[end : end + 1] in ("\r", "\n") and (final or "\n" in (eol, text[end]) or len(text) > end + 1):
-                self._fail(self._wrong_end(text[end]))
+                self._fail(self._wrong_terminator_error(text[end]))
                 return lines, ""
             return lines, text[start:]
 
@@ -193,7 +193,7 @@ class LineReader:
             lines.append(text[start:end])
         return lines, ""
 
-    def _wrong_end(self, character: str) -> QueryError:
+    def _wrong_terminator_error(self, character: str) -> QueryError:
         name, letter = ("carriage return", "r") if character == "\r" else ("newline", "n")
         if self._csv:
             return bad_format(f"unquoted {name} found in data", hint=f"Use quoted CSV field to represent {name}.")

@@ -29,7 +29,7 @@ def portion_end(text: str, start: int, escape: str) -> int:
     return last if (len(before) - len(before.rstrip(escape))) % 2 else end
 
 
-def stretch_end(pattern: re.Pattern[str], text: str, start: int, escape: str) -> int:
+def match_end(pattern: re.Pattern[str], text: str, start: int, escape: str) -> int:
     """Return the end of the longest match at `start`. The pattern must match a run of characters and escapes."""
     while True:
         stop = portion_end(text, start, escape)

@@ -11,21 +11,21 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.copy.format import OnError
 
-_OF_VALUES: Final = ("22", "23", "3F", "42")
+_INPUT_ERROR_CLASSES: Final = ("22", "23", "3F", "42")
 """The SQLSTATE classes with which types and domains reject input. Any other error aborts the COPY."""
 
 
 class SkippedRows:
     """Counts the rows that one COPY skips, and reports them to the client."""
 
-    def __init__(self, wanted: OnError, notice: Callable[[str], None]) -> None:
+    def __init__(self, on_error: OnError, notice: Callable[[str], None]) -> None:
         self.count = 0
-        self._wanted = wanted
+        self._wanted = on_error
         self._notice = notice
 
     def skips(self, error: QueryError, line: int, column: str, field: str | None) -> bool:
         """Count a row with a bad field, and return whether to skip it. Raises: 22P02 beyond REJECT_LIMIT."""
-        if not error.sqlstate.startswith(_OF_VALUES):
+        if not error.sqlstate.startswith(_INPUT_ERROR_CLASSES):
             return False
         self.count += 1
         if self._wanted.verbosity == "verbose":

@@ -25,7 +25,7 @@ from shardforge.sql.copy import bulk, changefeed
 from shardforge.sql.copy import files as copy_files
 from shardforge.sql.copy.binary import HEADER, TRAILER, tuple_writer
 from shardforge.sql.copy.format import (
-    OF_COLUMNS,
+    COLUMNAR_CSV,
     CopyFormat,
     LargeFieldError,
     header_writer,
@@ -45,7 +45,7 @@ from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
-from shardforge.sql.session.transaction.admission import made_ready
+from shardforge.sql.session.transaction.admission import lock_and_snapshot
 from shardforge.sql.session.transaction.table_locks import lock_relation, lock_tables, prepare_locked, try_lock_tables
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
@@ -125,7 +125,7 @@ async def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, 
     found = await lock_relation(session, relation.get("schemaname"), relation["relname"], TableLockMode.ACCESS_SHARE)
     names = column_list(node.get("attlist", []))
     known: Collection[str] = ()
-    _refuse_others(found, "from", "Try the COPY (SELECT ...) TO variant.")
+    _reject_view_or_sequence(found, "from", "Try the COPY (SELECT ...) TO variant.")
     if isinstance(found, Table) and found.partitioning is not None:
         hint = "Try the COPY (SELECT ...) TO variant."
         raise QueryError(f'cannot copy from partitioned table "{found.name}"', "42809", hint=hint)
@@ -140,7 +140,7 @@ async def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, 
     return form, {"SelectStmt": select}, relation["relname"], known
 
 
-def _refuse_others(found: Relation | None, direction: str, hint: str) -> None:
+def _reject_view_or_sequence(found: Relation | None, direction: str, hint: str) -> None:
     if isinstance(found, View):
         message = f'cannot copy {direction} view "{found.name}"'
         raise QueryError(message, "42809", hint=hint)
@@ -266,7 +266,7 @@ async def _copy_from(session: SessionState, node: Node, prepared: Prepared) -> O
     if into.form.columns:
         from shardforge.sql.copy.columns import ColumnsIn  # loads pyarrow
 
-        rows = _rows_in(session, node, prepared, into._replace(form=OF_COLUMNS))
+        rows = _rows_in(session, node, prepared, into._replace(form=COLUMNAR_CSV))
         stream: CopyInStream = ColumnsIn(rows, into.context, into.table, into.columns, into.form.columns)
     else:
         stream = _rows_in(session, node, prepared, into)
@@ -295,8 +295,8 @@ class _Watched:
         self.columns = copy.columns
         self.binary = copy.binary
         self._copy = copy
-        self._shown, self._session_id = session.instance.catalog.progress, session.process_id
-        self._progress = self._shown[self._session_id] = CopyProgress(session.database, table)
+        self._progress_by_session, self._session_id = session.instance.catalog.progress, session.process_id
+        self._progress = self._progress_by_session[self._session_id] = CopyProgress(session.database, table)
 
     @property
     def rows(self) -> int:
@@ -317,7 +317,7 @@ class _Watched:
 
     async def close(self) -> None:
         """Remove the progress entry, and close the stream."""
-        self._shown.pop(self._session_id, None)
+        self._progress_by_session.pop(self._session_id, None)
         await self._copy.close()
 
 
@@ -339,7 +339,7 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
         context = session.statement_context()
         context.transaction = session.transaction()
         context.transaction.begin_statement()
-        inner = await made_ready(session, inner, context.transaction)
+        inner = await lock_and_snapshot(session, inner, context.transaction)
         if session.catalog.relation(schema, name, session.search_path) == found:  # DDL may have run while we waited
             break
     assert inner.executable is not None, "an INSERT is planned"
@@ -352,7 +352,7 @@ def _table_to_fill(session: SessionState, found: Relation | None, schema: str | 
     if isinstance(found, View) and found.fires_instead("i"):
         table = found.as_table()
     else:
-        _refuse_others(found, "to", "To enable copying to a view, provide an INSTEAD OF INSERT trigger.")
+        _reject_view_or_sequence(found, "to", "To enable copying to a view, provide an INSTEAD OF INSERT trigger.")
         table = session.catalog.table(schema, name, session.search_path)
     if limited_by(session.catalog, table, session.settings.acting_role(session.catalog)) is not None:
         if session.settings.get("row_security") == "off":

@@ -22,7 +22,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.databases import rename_database
 from shardforge.sql.ddl.extensions.altering import move_extension
 from shardforge.sql.ddl.indexes.create_index import rename_index
-from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.indexes.statistics import rewrite_statistics_expressions
 from shardforge.sql.ddl.named_objects import KINDS as NAMED
 from shardforge.sql.ddl.named_objects import move_object, name_parts, own_object, rename_object
 from shardforge.sql.ddl.names import (
@@ -32,27 +32,27 @@ from shardforge.sql.ddl.names import (
     find,
     is_of_kind,
     range_name,
-    refuse_kind,
     schema_of,
     shown,
     sql_words,
     strings,
-    system_catalog,
+    system_catalog_error,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.privileges.large_objects import own_large_object
 from shardforge.sql.ddl.privileges.policies import rename_policy
 from shardforge.sql.ddl.privileges.roles import rename_role
-from shardforge.sql.ddl.replication.dependents import retext_row_filters
+from shardforge.sql.ddl.replication.dependents import rewrite_row_filters
 from shardforge.sql.ddl.routines.functions import move_routine, own_routine, rename_routine
 from shardforge.sql.ddl.routines.operators import move_operator, own_operator
 from shardforge.sql.ddl.routines.triggers import rename_trigger
 from shardforge.sql.ddl.schema_ddl import rename_schema
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.inherited_changes import renamed_along
+from shardforge.sql.ddl.tables.inherited_changes import descendants_to_rename
 from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
-from shardforge.sql.ddl.usertypes.common import move_type, own_type, rename_type
+from shardforge.sql.ddl.usertypes.common import move_type, rename_type, set_type_owner
 from shardforge.sql.ddl.usertypes.composite_types import rename_attribute
 from shardforge.sql.ddl.usertypes.domains import rename_domain_constraint
 from shardforge.sql.ddl.views.rules import rename_rule
@@ -84,9 +84,9 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> Stored | IndexRelation | No
         ddl.skip_missing(text, "42P01", missing_ok=bool(node.get("missing_ok")))
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
-        raise system_catalog(found)
+        raise system_catalog_error(found)
     if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
-        raise refuse_kind(found, WORDS[kind])
+        raise wrong_kind_error(found, WORDS[kind])
     return found
 
 
@@ -132,7 +132,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
 
 async def _rename_relation(ddl: Ddl, relation: Stored, name: str) -> None:
     locked: Any = await ddl.lock_exclusively(relation)
-    ddl.ensure_free(schema_of(ddl, locked), name)
+    ddl.ensure_name_unused(schema_of(ddl, locked), name)
     await ddl.revise(locked, name=name)
 
 
@@ -148,7 +148,7 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
 
 
 async def _rename_with_descendants(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
-    members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
+    members = descendants_to_rename(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     for relation in (found, *members):
@@ -175,8 +175,8 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
     async with values_follow(ddl, relation, fields_of(changed)):
         await ddl.put(changed)
     if isinstance(changed, Table):
-        await retext_statistics(ddl, relation, changed)
-        await retext_row_filters(ddl, relation, changed)
+        await rewrite_statistics_expressions(ddl, relation, changed)
+        await rewrite_row_filters(ddl, relation, changed)
     for partition in partitions_of(ddl.catalog, changed) if isinstance(changed, Table) else ():
         await _rename_column_of(ddl, partition, old, name)
 
@@ -186,8 +186,8 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
     if found is None:
         return
     if not isinstance(found, Table):
-        raise refuse_kind(found, "table")
-    members = renamed_along(ddl, found, node)
+        raise wrong_kind_error(found, "table")
+    members = descendants_to_rename(ddl, found, node)
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     for relation in (found, *members):
@@ -204,7 +204,7 @@ async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> 
         raise build.duplicate_constraint(name, table.name)
     for index in table.indexes:
         if index.constraint and index.name == old:
-            ddl.ensure_free(schema_of(ddl, table), name)
+            ddl.ensure_name_unused(schema_of(ddl, table), name)
     await ddl.put(
         replace(
             not_null.renamed(table, old, name),
@@ -245,7 +245,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
 
 async def _move_relation(ddl: Ddl, found: Stored | IndexRelation, schema_name: str) -> None:
     if isinstance(found, IndexRelation):
-        raise refuse_kind(found, "table, view, or sequence")
+        raise wrong_kind_error(found, "table, view, or sequence")
     schema = ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
     relation: Any = await ddl.lock_exclusively(found)
     if isinstance(relation, Sequence) and relation.owned_by is not None:
@@ -284,7 +284,7 @@ async def alter_owner(ddl: Ddl, node: Node) -> str:
     elif kind == "OBJECT_DATABASE":
         await ddl.put(replace(database_named(ddl, name), owner=owner.id))
     elif kind in _TYPES:
-        await own_type(ddl, strings(node["object"]["List"]["items"]), owner.id, _TYPES[kind])
+        await set_type_owner(ddl, strings(node["object"]["List"]["items"]), owner.id, _TYPES[kind])
     elif kind in _ROUTINES:
         await own_routine(ddl, node["object"]["ObjectWithArgs"], kind, owner.id)
     elif kind == "OBJECT_LARGEOBJECT":

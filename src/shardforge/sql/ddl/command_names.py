@@ -65,8 +65,8 @@ _BY_OBJECT: Final = {
     "RenameStmt": ("ALTER", "renameType"),
 }
 """Commands named after the kind of object: (verb, field that holds the kind)."""
-_HOLDERS: Final = {"OBJECT_TABCONSTRAINT": "TABLE", "OBJECT_DOMCONSTRAINT": "DOMAIN", "OBJECT_ATTRIBUTE": "TYPE"}
-_OF_TRANSACTIONS: Final = {"START": "START TRANSACTION", "ROLLBACK TO": "ROLLBACK", "PREPARE": "PREPARE TRANSACTION"}
+_PARENT_KINDS: Final = {"OBJECT_TABCONSTRAINT": "TABLE", "OBJECT_DOMCONSTRAINT": "DOMAIN", "OBJECT_ATTRIBUTE": "TYPE"}
+_TRANSACTION_NAMES: Final = {"START": "START TRANSACTION", "ROLLBACK TO": "ROLLBACK", "PREPARE": "PREPARE TRANSACTION"}
 
 
 def command_name(statement: Mapping[str, Node]) -> str:
@@ -78,10 +78,10 @@ def command_name(statement: Mapping[str, Node]) -> str:
     if name in _BY_OBJECT:
         verb, field = _BY_OBJECT[name]
         kind = node["relationType" if node[field] == "OBJECT_COLUMN" else field]
-        return f"{verb} {_HOLDERS.get(kind) or sql_words(kind)}"
+        return f"{verb} {_PARENT_KINDS.get(kind) or sql_words(kind)}"
     if name == "TransactionStmt":
         words: str = node["kind"].removeprefix("TRANS_STMT_").replace("_", " ")
-        return _OF_TRANSACTIONS.get(words, words)
+        return _TRANSACTION_NAMES.get(words, words)
     if name == "VariableSetStmt":
         return "RESET" if node["kind"].startswith("VAR_RESET") else "SET"
     if name == "DiscardStmt":

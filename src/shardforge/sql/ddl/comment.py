@@ -23,10 +23,10 @@ from shardforge.sql.ddl.names import (
     database_named,
     find_dotted,
     is_of_kind,
-    refuse_kind,
     split_name,
     sql_words,
     strings,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object
 from shardforge.sql.ddl.privileges.policies import comment_on_policy
@@ -98,7 +98,7 @@ async def comment(ddl: Ddl, node: Node) -> str:
 async def _on_relation(ddl: Ddl, kind: str, names: list[str], text: str | None) -> None:
     found = find_dotted(ddl, names)
     if not is_of_kind(found, kind):
-        raise refuse_kind(found, WORDS[kind])
+        raise wrong_kind_error(found, WORDS[kind])
     if isinstance(found, IndexRelation):
         table = await ddl.lock(found.table, _LOCK)
         indexes = tuple(replace(index, comment=text) if index.id == found.id else index for index in table.indexes)

@@ -43,11 +43,11 @@ from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.object_locks import (
+    blocks_index_builds,
     builders_key,
-    keeps_builders_out,
     lock_key,
     may_change,
-    newly_named,
+    new_references,
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
@@ -78,7 +78,7 @@ class Ddl:
 
     def __init__(self, ctx: DdlContext, text: str = "", *, repeated: bool = False) -> None:
         """`repeated` means that the caller retries on OutdatedError, provided no change has been applied yet."""
-        self._repeated = repeated
+        self._retryable = repeated
         self.ctx = ctx
         self.text = text
         """The statement's text, used to compute error positions."""
@@ -103,7 +103,7 @@ class Ddl:
     @property
     def may_repeat(self) -> bool:
         """Whether an OutdatedError would cause a retry rather than fail the statement."""
-        return self._repeated and not self.has_applied
+        return self._retryable and not self.has_applied
 
     @property
     def catalog(self) -> CatalogSnapshot:
@@ -208,14 +208,14 @@ class Ddl:
         user lost a role during the wait, because privileges were checked before the wait.
         """
         held, access = self.ctx.lock_owner.held, self.ctx.access
-        read = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
-        if mode is TableLockMode.SHARE and not keeps_builders_out(held, table.id):
-            await self._take_turn(table, nowait=nowait)
+        previous = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
+        if mode is TableLockMode.SHARE and not blocks_index_builds(held, table.id):
+            await self._queue_behind_builders(table, nowait=nowait)
         await self.acquire(self.change(table), mode, table.name, nowait=nowait)
         found: Any = self.catalog.relation_by_id(table.id)
         if found is None or type(found) is not type(table):
             raise OutdatedError(f'relation "{table.name}" does not exist', "42P01")
-        if (as_read or self.may_repeat) and read is not None and found is not read and found != read:
+        if (as_read or self.may_repeat) and previous is not None and found is not previous and found != previous:
             raise OutdatedError
         now = self.ctx.access
         if self.may_repeat and now is not None and (access is None or not access.roles <= now.roles):
@@ -223,7 +223,7 @@ class Ddl:
         locked: Object = found
         return locked
 
-    async def _take_turn(self, table: Table | View | Sequence, *, nowait: bool) -> None:
+    async def _queue_behind_builders(self, table: Table | View | Sequence, *, nowait: bool) -> None:
         """Queue behind other DDL that runs under SHARE. Taking SHARE first would block that DDL's lock upgrade."""
         await self.store.locks.acquire(
             self.ctx.lock_owner,
@@ -338,7 +338,7 @@ class Ddl:
         finally:
             self._permitted = before
 
-    def _checked(self, change: Change) -> Change:
+    def _authorized(self, change: Change) -> Change:
         """Check ownership and return the change with the object's privileges filled in. Raises: 42501."""
         old, new = self.current(change), change.descriptor
         if self.ctx.access is not None and not self._permitted:
@@ -352,13 +352,13 @@ class Ddl:
         OutdatedError if it changed one of the objects or dropped one they reference; 42501; 55000 during an upgrade.
         """
         changes = tuple(changes)
-        await self._exclude_others(changes)
-        changes = tuple(map(self._checked, changes))
-        await self._keep_types(changes)
-        changes = await self._with_members(changes)
+        await self._lock_changed_objects(changes)
+        changes = tuple(map(self._authorized, changes))
+        await self._protect_types(changes)
+        changes = await self._with_extension_members(changes)
         self.has_applied = True
         writes: dict[bytes, bytes | None] = {}
-        taken: dict[bytes, Descriptor] = {}
+        new_names: dict[bytes, Descriptor] = {}
         version = self.store.coordinator.cluster_version
         for change in changes:
             yield_point()
@@ -374,15 +374,15 @@ class Ddl:
             for name in after - before:
                 assert new is not None, "only an object has names"
                 writes[name] = codec.encode(change.id)
-                taken[name] = new
+                new_names[name] = new
         keys = sorted(writes)
         locked = await self.transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
         for lock in locked:
-            if lock.key in taken and lock.value is not None:
+            if lock.key in new_names and lock.value is not None:
                 holder = codec.decode_int(lock.value)
                 if not any(change.id == holder for change in changes):
                     await self.store.catch_up()  # refresh the catalog: the client may use the existing object next
-                    raise already_exists(taken[lock.key])
+                    raise already_exists(new_names[lock.key])
         for key in keys:
             value = writes[key]
             if value is not None:
@@ -395,26 +395,26 @@ class Ddl:
         changed = self.ctx.catalog = former.with_changes(changes)
         self.ctx.audit_changes(former, changed, ((one, self.current(one, former)) for one in changes))
 
-    async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
+    async def _with_extension_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
         """Update the member lists of extensions: remove dropped objects, add those that an install script creates."""
         steps = [(self.current(one), one.descriptor) for one in changes if one.database_id == self.database_id]
-        gone = {oid for old, new in steps for oid in members.objects_in(old).keys() - members.objects_in(new).keys()}
-        for known in list(self.catalog.extensions) if gone or self.ctx.installing else ():
+        dropped = {oid for old, new in steps for oid in members.objects_in(old).keys() - members.objects_in(new).keys()}
+        for known in list(self.catalog.extensions) if dropped or self.ctx.installing else ():
             is_running = known.id == self.ctx.installing
-            if not (is_running or members.names_any(known, gone)) or any(one.id == known.id for one in changes):
+            if not (is_running or members.references_any(known, dropped)) or any(one.id == known.id for one in changes):
                 continue
             if is_running and not known.from_files:
                 changes = tuple(one._replace(descriptor=members.marked(one.descriptor, known)) for one in changes)
                 continue
             known = await self.lock_type(known, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-            changed = members.without(known, gone) if gone else known
+            changed = members.without(known, dropped) if dropped else known
             for old, new in steps if is_running else ():
                 changed = members.after_step(self.catalog, changed, old, new)
             if changed != known:
                 changes += (self.change(changed),)
         return changes
 
-    async def _exclude_others(self, changes: Iterable[Change]) -> None:
+    async def _lock_changed_objects(self, changes: Iterable[Change]) -> None:
         """Lock these objects against concurrent changes, and the objects that they newly reference against DROP."""
         held = self.ctx.lock_owner.held
         for change in changes:
@@ -427,14 +427,14 @@ class Ddl:
                 now = self.current(change)
                 if read is not None and now is not read and now != read:
                     raise OutdatedError
-            await self.keep(() if new is None else newly_named(known, new))
+            await self.keep(() if new is None else new_references(known, new))
 
     async def keep(self, named: Iterable[tuple[str, int]]) -> None:
         """Protect objects, given as (kind, oid), from DROP until the transaction ends. Raises: OutdatedError."""
         for kind, oid in sorted(named):
-            await self._keep(kind, oid)
+            await self._protect_from_drop(kind, oid)
 
-    async def _keep(self, kind: str, oid: int) -> None:
+    async def _protect_from_drop(self, kind: str, oid: int) -> None:
         if lock_key(kind, oid, self.database_id) in self.ctx.lock_owner.held:
             return
         named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)
@@ -449,13 +449,13 @@ class Ddl:
         if isinstance(read, Routine) and isinstance(now, Routine) and len(now.operators) < len(read.operators):
             raise OutdatedError  # the definition may call the function through the dropped operator
 
-    async def _keep_types(self, changes: Iterable[Change]) -> None:
+    async def _protect_types(self, changes: Iterable[Change]) -> None:
         """Protect the types that the changed objects newly use from DROP until the transaction ends."""
         for change in changes:
             new = change.descriptor
-            for oid in sorted(_types_below(new) - _types_below(self.current(change))):
+            for oid in sorted(_types_used_by(new) - _types_used_by(self.current(change))):
                 if oid in ROW_OIDS:
-                    await self._keep_row_type(oid, new)
+                    await self._protect_row_type(oid, new)
                     continue
                 used = self.catalog.extensions.owner_of(oid) or self._type_or_object(oid)
                 if used is None:  # dropped while the statement waited for another lock
@@ -464,14 +464,14 @@ class Ddl:
                 if self.ctx.access is not None and not isinstance(used, Extension | NamedObject):
                     self.ctx.access.require(used, "U")
 
-    async def _keep_row_type(self, oid: int, user: Descriptor | None) -> None:
+    async def _protect_row_type(self, oid: int, user: Descriptor | None) -> None:
         """Protect a table or view from ALTER and DROP when another object starts to use its row type."""
         row = self.catalog.row_type(oid) or self._read.row_type(oid)
         if not isinstance(row, Table | View):  # created by the same change
             return
         if row.temporary_session and isinstance(user, Table | UserType) and user.schema_id != row.schema_id:
             raise unsupported(f'a permanent use of the row type of temporary relation "{row.name}"')
-        await self._keep("relation", row.id)
+        await self._protect_from_drop("relation", row.id)
 
     def _type_or_object(self, oid: int) -> UserType | NamedObject | None:
         return self.catalog.type_by_id(oid) or self.catalog.objects.get(oid)
@@ -520,7 +520,7 @@ class Ddl:
 
     # ---- names -----------------------------------------------------------------------------------
 
-    def ensure_free(self, schema: Schema, name: str) -> None:
+    def ensure_name_unused(self, schema: Schema, name: str) -> None:
         """Raise 42P07 if the schema has a relation with this name, or 42710 if it has such a type."""
         if self.catalog.relation_in(schema, name) is not None:
             raise QueryError(f'relation "{name}" already exists', "42P07")
@@ -550,7 +550,7 @@ class Ddl:
         return next(n for n in wanted if n not in used and self.catalog.relation_in(schema, n) is None)
 
 
-def _types_below(descriptor: Descriptor | None) -> set[int]:
+def _types_used_by(descriptor: Descriptor | None) -> set[int]:
     """The oids of the user-defined types and text search dictionaries that an object uses."""
     if isinstance(descriptor, SearchConfiguration):
         return dictionaries_of(descriptor)

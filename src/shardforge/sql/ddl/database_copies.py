@@ -23,20 +23,20 @@ from shardforge.sql.stored.oid_map import OidMap, lasting, renumber
 from shardforge.sql.stored.reg_values import RegColumns
 
 
-def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
+def objects_of(catalog: CatalogSnapshot) -> Iterator[Descriptor]:
     """Yield all user-created objects of a database."""
-    yield from (schema for schema in inside.schemas() if schema.database_id)
-    yield from inside.extensions
-    yield from inside.types()
-    yield from inside.objects
-    yield from inside.routines.descriptors()
-    yield from inside.relations()
+    yield from (schema for schema in catalog.schemas() if schema.database_id)
+    yield from catalog.extensions
+    yield from catalog.types()
+    yield from catalog.objects
+    yield from catalog.routines.descriptors()
+    yield from catalog.relations()
 
 
 async def copy_database(ddl: Ddl, template: Database, database: Database) -> None:
     """Copy the template's objects and rows into the new database."""
-    inside = await _still(ddl, template)
-    found = lasting(list(objects_of(inside)))
+    catalog = await _lock_template(ddl, template)
+    found = lasting(list(objects_of(catalog)))
     oids = {0: 0, template.id: database.id}
     for one in found:
         await renumber(ddl.store, one, oids)
@@ -58,14 +58,14 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
     ddl.ctx.catalog = ddl.catalog.with_changes(changes)
 
 
-async def _still(ddl: Ddl, template: Database) -> CatalogSnapshot:
+async def _lock_template(ddl: Ddl, template: Database) -> CatalogSnapshot:
     """Lock all tables of the template against writers and other DDL, and return its catalog."""
     locked: set[int] = set()
     while True:
-        inside = ddl.store.current(template.name)
-        todo = [table for table in inside.tables() if table.id not in locked and not table.temporary_session]
+        catalog = ddl.store.current(template.name)
+        todo = [table for table in catalog.tables() if table.id not in locked and not table.temporary_session]
         if not todo:
-            return inside
+            return catalog
         for table in sorted(todo, key=lambda table: table.id):
             await ddl.store.locks.acquire(
                 ddl.ctx.lock_owner,

@@ -34,7 +34,7 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
     inherited_ctype, inherited_locale = locales_for_copy(template)
     template = replace(template, ctype=inherited_ctype, locale=inherited_locale)
     collate, ctype = _of_libc(given, "lc_collate", template.collate), _of_libc(given, "lc_ctype", template.ctype)
-    locale = _of_provider(given, provider, template)
+    locale = _provider_locale(given, provider, template)
     order = {"c": libc_order(collate) or "", "i": locale or "und", "b": ""}[provider]
     if provider == "i":
         version_of(order)
@@ -57,15 +57,15 @@ def _with_letters(ddl: Ddl, database: Database, template: Database) -> Database:
     letters = letters_of(database.ctype, database.provider, database.locale)
     if letters != UNICODE_LETTERS and ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
         raise too_early("character classification by the C locale", ClusterVersion.V0_7)
-    database, inside = replace(database, letters=letters), ddl.store.current(template.name)
-    if letters != template.letters and any(inside.tables()):
+    database, template_catalog = replace(database, letters=letters), ddl.store.current(template.name)
+    if letters != template.letters and any(template_catalog.tables()):
         raise QueryError(
             f"new LC_CTYPE ({database.locale or database.ctype}) is incompatible with the LC_CTYPE of the template"
             f" database ({template.locale or template.ctype})",
             "22023",
             hint="Use the same LC_CTYPE as in the template database, or use template0 as template.",
         )
-    for extension in inside.extensions:
+    for extension in template_catalog.extensions:
         check_extension(extension.name, database)
     return database
 
@@ -79,7 +79,7 @@ def _of_libc(given: Mapping[str, str], option: str, inherited: str) -> str:
     return name
 
 
-def _of_provider(given: Mapping[str, str], provider: str, template: Database) -> str:
+def _provider_locale(given: Mapping[str, str], provider: str, template: Database) -> str:
     """The locale name for the ICU or builtin provider."""
     for name in ("icu", "builtin"):
         if f"{name}_locale" in given and provider != PROVIDERS[name]:

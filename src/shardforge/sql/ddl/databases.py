@@ -21,7 +21,7 @@ from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.session_defaults import settings_from
 from shardforge.sql.parse.options import constant_text, options_by_name
 
-_FIXED: Final = {
+_FIXED_OPTIONS: Final = {
     "encoding": ("utf8", "utf-8", "unicode", "default"),
     "tablespace": ("pg_default", "default"),
     "strategy": ("wal_log", "file_copy", "default"),
@@ -82,9 +82,9 @@ async def create_database(ddl: Ddl, node: Node) -> str:
             limit = _connection_limit(arg)
         elif option in database_locales.OPTIONS:
             locale |= {} if arg is None else {option: _text(arg)}
-        elif option not in _FIXED:
+        elif option not in _FIXED_OPTIONS:
             raise QueryError(f'option "{option}" not recognized', "42601")
-        elif _text(arg).lower() not in _FIXED[option]:
+        elif _text(arg).lower() not in _FIXED_OPTIONS[option]:
             raise unsupported(f"{option} {_text(arg)} of a database")
     if ddl.catalog.database_named(name) is not None:
         raise QueryError(f'database "{name}" already exists', "42P04")
@@ -120,7 +120,7 @@ async def alter_database(ddl: Ddl, node: Node) -> str:
             database = replace(database, connection_limit=_connection_limit(arg))
         elif option != "tablespace":
             raise QueryError(f'option "{option}" not recognized', "42601")
-        elif _text(arg).lower() not in _FIXED[option]:
+        elif _text(arg).lower() not in _FIXED_OPTIONS[option]:
             raise unsupported(f"{option} {_text(arg)} of a database")
     await ddl.put(database)
     return "ALTER DATABASE"
@@ -150,10 +150,10 @@ async def drop_database(ddl: Ddl, node: Node) -> str:
         raise unsupported('dropping database "postgres"')
     force = bool(options_by_name(node.get("options", []), ("force",)))
     check_no_slots(ddl.store.current(name).objects)
-    await _take_from_users(ddl, database, force=force)
+    await _lock_out_sessions(ddl, database, force=force)
     await ddl.store.catch_up()  # the last sessions may have created temporary tables
-    inside = ddl.store.current(name)
-    for table in inside.tables():
+    catalog = ddl.store.current(name)
+    for table in catalog.tables():
         await ddl.mark_dropped(table)
     changes = [ddl.change(database, gone=True)]
     changes += ddl.store.contents(name)
@@ -167,13 +167,13 @@ async def rename_database(ddl: Ddl, old: str, new: str) -> None:
     database = database_named(ddl, old)
     if database.id == ddl.database_id:
         raise QueryError("current database cannot be renamed", "0A000")
-    await _take_from_users(ddl, database)
+    await _lock_out_sessions(ddl, database)
     if ddl.catalog.database_named(new) is not None:
         raise QueryError(f'database "{new}" already exists', "42P04")
     await ddl.put(replace(database, name=new))
 
 
-async def _take_from_users(ddl: Ddl, database: Database, *, force: bool = False) -> None:
+async def _lock_out_sessions(ddl: Ddl, database: Database, *, force: bool = False) -> None:
     """Block logins until the transaction ends. Raises: 42501; 55006 if sessions remain; OutdatedError."""
     ddl.require_owner(database)
     if await ddl.hold(database, TableLockMode.ACCESS_EXCLUSIVE) != database:

@@ -6,8 +6,8 @@ contains the definition.
 
 A background job finds old definitions with `unconverted` and adds their bindings with `convert`. Until then they are
 resolved by name, so a rename could change their meaning: if tables `a` and `b` swap names, an old view over `a` would
-read the other table. Every DDL statement therefore ends by calling `keep_meanings`, which converts the affected
-definitions against the catalog as it was before the statement.
+read the other table. Every DDL statement therefore ends by calling `convert_affected_definitions`, which converts the
+affected definitions against the catalog as it was before the statement.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ _WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
 """Matches a whole-row reference. Release 0.5.0 stored a trigger's WHEN verbatim if it contained one."""
 
 
-def _former_parts(holder: object) -> list[View | Rule | Routine]:
+def _legacy_parts(holder: object) -> list[View | Rule | Routine]:
     """The definitions in a descriptor that have no bindings."""
     parts: list[View | Rule | Routine | None] = []
     if isinstance(holder, Table):
-        parts = [holder.query, *holder.rules, *(getattr(policy, place) for policy, place in queries_of(holder))]
+        parts = [holder.query, *holder.rules, *(getattr(policy, field) for policy, field in queries_of(holder))]
     elif isinstance(holder, View):
         parts = [holder, *holder.rules]
     elif isinstance(holder, Routine) and holder.standard_body:
@@ -64,7 +64,7 @@ def _former_parts(holder: object) -> list[View | Rule | Routine]:
     return [part for part in parts if part is not None and part.bindings is None]
 
 
-def _is_as_typed(trigger: Trigger) -> bool:
+def _has_verbatim_condition(trigger: Trigger) -> bool:
     text = trigger.condition or ""
     return not has_bindings(text) and _WHOLE_ROW.search(text) is not None
 
@@ -72,11 +72,11 @@ def _is_as_typed(trigger: Trigger) -> bool:
 def _forms(holder: object) -> list[ClusterVersion]:
     """The cluster versions required to convert the definitions in a descriptor."""
     triggers = holder.triggers if isinstance(holder, Table | View) else ()
-    found = [OLDEST] if _former_parts(holder) or any(map(_is_as_typed, triggers)) else []
+    found = [OLDEST] if _legacy_parts(holder) or any(map(_has_verbatim_condition, triggers)) else []
     return found if all(map(has_bindings, all_expressions_of(holder))) else [*found, ClusterVersion.V0_7]
 
 
-def _routine_forms(known: Known) -> list[ClusterVersion]:
+def _routine_versions(known: Known) -> list[ClusterVersion]:
     return _forms(known.routine)
 
 
@@ -88,9 +88,9 @@ def may_need_conversion(holder: object) -> bool:
 def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> list[Holder]:
     """The objects that may need conversion and that a cluster at `version` can convert."""
     keys = [one for one in ClusterVersion if one <= version]
-    found = [*catalog.referring(keys, _forms), *catalog.routines_referring(keys, _routine_forms)]
+    found = [*catalog.referring(keys, _forms), *catalog.routines_referring(keys, _routine_versions)]
     others = (
-        [*catalog.types_referring(keys, _forms), *catalog.objects.over_expressions(), *publications(catalog)]
+        [*catalog.types_referring(keys, _forms), *catalog.objects.expression_statistics(), *publications(catalog)]
         if version > OLDEST
         else []
     )
@@ -102,7 +102,7 @@ async def convert(ddl: Ddl, holder: Holder) -> list[str]:
     return await _Conversion(ddl, None).store(holder)
 
 
-async def keep_meanings(ddl: Ddl) -> None:
+async def convert_affected_definitions(ddl: Ddl) -> None:
     """Convert the old definitions that this statement's renames affect, so that their meaning is preserved."""
     pairs = ((ddl.current(change, ddl.before), change.descriptor) for change in each(ddl.changes))
     changed = [(old, new) for old, new in pairs if old is not None and new is not None]
@@ -121,7 +121,7 @@ async def keep_meanings(ddl: Ddl) -> None:
     holders = [
         one
         for one in each(unconverted(ddl.catalog, OLDEST))
-        if any(is_concerned(one, part) for part in _former_parts(one))
+        if any(is_concerned(one, part) for part in _legacy_parts(one))
     ]
     conversion = _Conversion(ddl, ddl.before)
     for holder in holders:
@@ -179,7 +179,7 @@ class _Conversion:
         """Return the descriptor with its definitions converted."""
         ddl, self._unbound = self._ddl, []
         old = ddl.current(ddl.change(holder), self._before)
-        known = _former_parts(old)
+        known = _legacy_parts(old)
 
         def part[Part: (View, Rule, Routine)](
             found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]
@@ -207,8 +207,8 @@ class _Conversion:
         for policy in holder.policies:
             using, check = (one and query(one, f'policy "{policy.name}" {on}') for one in (policy.using, policy.check))
             policies.append(replace(policy, using=using, check=check))
-        own = holder.query and query(holder.query, f'materialized view "{holder.name}"')
-        return replace(holder, query=own, rules=rules, triggers=triggers, policies=tuple(policies))
+        view_query = holder.query and query(holder.query, f'materialized view "{holder.name}"')
+        return replace(holder, query=view_query, rules=rules, triggers=triggers, policies=tuple(policies))
 
     def _part[Part: (View, Rule, Routine)](
         self, holder: Holder, found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]
@@ -223,13 +223,13 @@ class _Conversion:
             self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
             return found
 
-    def _expression(self, holder: Holder, text: str, place: ExpressionContext) -> str:
+    def _expression(self, holder: Holder, text: str, context: ExpressionContext) -> str:
         if has_bindings(text):
             return text
         ddl = self._ddl
         try:
             return converted(
-                BindEnvironment(ddl.catalog, _path(ddl, ddl.catalog, holder), ddl.ctx.settings), place, text
+                BindEnvironment(ddl.catalog, _path(ddl, ddl.catalog, holder), ddl.ctx.settings), context, text
             )
         except QueryError as error:
             if not is_unbound(error):
@@ -243,7 +243,7 @@ class _Conversion:
             self._before is not None
             or stores_bindings(self._ddl)
             or trigger.condition is None
-            or not _is_as_typed(trigger)
+            or not _has_verbatim_condition(trigger)
         ):
             return trigger
         table = holder if isinstance(holder, Table) else holder.as_table()
@@ -272,8 +272,8 @@ def _path(
     extensions that the definition referenced when it was created; the object's own schema; the schemas of the tables
     that it referenced; and the database's default path.
     """
-    own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
-    usual = catalog.database.settings.get(0, {}).get("search_path", "public")
+    routine_path = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
+    default_path = catalog.database.settings.get(0, {}).get("search_path", "public")
     oids = [] if part is None else [oid for kind, oid in references(part) if kind is Kind.NAMED]
     used = [
         catalog.relation_by_id(oid) or catalog.routines.stored(oid) or catalog.extensions.owner_of(oid) for oid in oids
@@ -284,5 +284,5 @@ def _path(
         return [schema.name for schema in schemas if schema is not None]
 
     first = [one for one in used if not isinstance(one, Table | View)]
-    path = [*listed_names(own), *homes(*first, holder, *used), *listed_names(usual)]
+    path = [*listed_names(routine_path), *homes(*first, holder, *used), *listed_names(default_path)]
     return catalog.session_path(path, getattr(holder, "temporary_session", 0) or ddl.ctx.session_id)

@@ -1,7 +1,7 @@
 """Dispatches each DDL statement to its handler, and rejects unsupported statements by name.
 
 A session calls `execute_ddl`, which runs the handler and then the steps that end every statement (see
-`on_current_catalog`). If a concurrent transaction changed an object that the handler had read, and the handler has
+`run_with_retries`). If a concurrent transaction changed an object that the handler had read, and the handler has
 changed nothing yet, the statement is retried on the newer catalog.
 
 To add a statement, write a function `(ddl, node) -> command tag` in this package and list it in `_STATEMENTS`.
@@ -16,13 +16,13 @@ from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.typenames import naming_types
+from shardforge.sql.catalog.typenames import with_type_names
 from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
-from shardforge.sql.ddl.definition_upgrade import keep_meanings
+from shardforge.sql.ddl.definition_upgrade import convert_affected_definitions
 from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions.altering import alter_members
 from shardforge.sql.ddl.extensions.installing import create_extension, update_extension
@@ -136,7 +136,7 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "AlterPublicationStmt": alter_publication,
 }
 
-_REFUSED: Final = {
+_UNSUPPORTED: Final = {
     "AlterEventTrigStmt": "ALTER EVENT TRIGGER",
     "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
     "AlterForeignServerStmt": "ALTER SERVER",
@@ -167,7 +167,7 @@ async def _run(ddl: Ddl, statement: Node) -> str:
         statement_rights.check(ddl, ddl.ctx.access, name, node)
     function = _STATEMENTS.get(name)
     if function is None:
-        raise unsupported(_REFUSED.get(name, "this statement"))
+        raise unsupported(_UNSUPPORTED.get(name, "this statement"))
     return await function(ddl, node)
 
 
@@ -181,19 +181,19 @@ async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
         # Fetch catalog changes from other processes: DDL may depend on objects that it does not lock, such as other
         # sessions' temporary tables.
         await ctx.store.catch_up()
-    return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
+    return await run_with_retries(ctx, text, lambda ddl: _run(ddl, node))
 
 
-async def on_current_catalog[T](ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
+async def run_with_retries[T](ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
     """Run `work` as a DDL statement, retrying if it raises OutdatedError before its first change."""
     attempts = 0
     while True:
         ddl, read = Ddl(ctx, text, repeated=True), ctx.catalog
         attempts += 1
-        with naming_types(ctx.catalog, ctx.search_path):
+        with with_type_names(ctx.catalog, ctx.search_path):
             try:
                 result = await work(ddl)
-                await keep_meanings(ddl)
+                await convert_affected_definitions(ddl)
                 await refresh_indexes(ddl)
                 await verify_changed(ddl)
                 note_storages(ddl, read)
@@ -209,4 +209,4 @@ async def create_table_for_query(
 ) -> Table | None:
     """Create the table for CREATE TABLE AS or SELECT INTO. Returns None if IF NOT EXISTS skips it."""
     create = create_table_module.create_table_for_query
-    return await on_current_catalog(ctx, "", lambda ddl: create(ddl, into, columns, if_not_exists=if_not_exists))
+    return await run_with_retries(ctx, "", lambda ddl: create(ddl, into, columns, if_not_exists=if_not_exists))

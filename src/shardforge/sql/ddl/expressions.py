@@ -89,12 +89,12 @@ def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
     return bind_table_expression(text, table, environment(ddl))
 
 
-def in_newest_form(ddl: Ddl, place: ExpressionContext, text: str, catalog: CatalogSnapshot | None = None) -> str:
+def in_newest_form(ddl: Ddl, context: ExpressionContext, text: str, catalog: CatalogSnapshot | None = None) -> str:
     """Add bindings to a stored expression if the cluster version allows it and the expression still binds."""
     if has_bindings(text) or not stores_bindings(ddl):
         return text
     try:
-        return converted(BindEnvironment(catalog or ddl.catalog, ddl.search_path, ddl.ctx.settings), place, text)
+        return converted(BindEnvironment(catalog or ddl.catalog, ddl.search_path, ddl.ctx.settings), context, text)
     except QueryError as error:
         if not is_unbound(error):
             raise
@@ -117,19 +117,19 @@ def rewritten(
     with bindings adapts to new fields automatically. In that case the callback's result is discarded, and it runs only
     so that it can reject dropping a field that the expression uses.
     """
-    seen, place = environment(ddl, keep_conversions=True), ExpressionContext(old, type_oid, of_trigger)
+    env, context = environment(ddl, keep_conversions=True), ExpressionContext(old, type_oid, of_trigger)
     if change is None and ddl.changes:  # the table's parent may already have the new names
-        seen.catalog = ddl.before
-    text = in_newest_form(ddl, place, text, seen.catalog)
+        env.catalog = ddl.before
+    text = in_newest_form(ddl, context, text, env.catalog)
     if has_bindings(text):
         if change is not None:
-            walk.rewrite(stored.bind_at(place, text, seen), change)
+            walk.rewrite(stored.bind_at(context, text, env), change)
         names = column_names(new)
         return stored.renamed(text, {one.name: names[one.id] for one in old.columns if names[one.id] != one.name})
     if of_trigger:
-        bound, shown = bind_condition(seen, old, stored_expression(text), new)
+        bound, shown = bind_condition(env, old, stored_expression(text), new)
         return former_text(bound if change is None else walk.rewrite(bound, change), shown, whole_rows=bool(shown))
-    bound = bind_table_expression(text, old, seen, as_text=True)
+    bound = bind_table_expression(text, old, env, as_text=True)
     return former_text(bound if change is None else walk.rewrite(bound, change), column_names(new), whole_rows=True)
 
 
@@ -143,10 +143,10 @@ def retyped(ddl: Ddl, old: Table, new: Table, text: str) -> Node | str:
     if all(types[one.id] == (one.type_oid, one.domain) for one in old.columns if stored.refers_to(text, one)):
         return text
     text = in_newest_form(ddl, ExpressionContext(old), text)
-    return _printed(ddl, old, text) if has_bindings(text) else text
+    return _reparsed(ddl, old, text) if has_bindings(text) else text
 
 
-def _printed(ddl: Ddl, table: Table, text: str) -> Node:
+def _reparsed(ddl: Ddl, table: Table, text: str) -> Node:
     reader = Reader(ddl.catalog, ddl.search_path, ddl.ctx.settings)
     return parse_expression(expression_text(reader, text, ExpressionContext(table), Style(exact=True)))
 
@@ -215,7 +215,7 @@ def partition_key(ddl: Ddl, table: Table, text: str) -> str:
         if is_foreign and any(isinstance(part, tree.RowExpr) and part.whole for part in walk.nodes(call)):
             message = "passing the whole row to a function in a partition key is not supported"
             raise QueryError(message, "0A000", hint="Name the columns themselves.")
-    return _Bound(ddl, table, stored.with_row_expanded(_printed(ddl, table, text), table), "index").text()
+    return _Bound(ddl, table, stored.with_row_expanded(_reparsed(ddl, table, text), table), "index").text()
 
 
 def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
@@ -294,9 +294,9 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
     if column.virtual:
         _check_built_in(table, expression)
     if assigned(ddl, table, column, node) is None:
-        wanted, given = type_by_oid(column.type_oid).display, type_by_oid(expression.type).display
+        expected, given = type_by_oid(column.type_oid).display, type_by_oid(expression.type).display
         raise QueryError(
-            f'column "{column.name}" is of type {wanted} but default expression is of type {given}',
+            f'column "{column.name}" is of type {expected} but default expression is of type {given}',
             "42804",
             hint="You will need to rewrite or cast the expression.",
         )
@@ -351,11 +351,11 @@ def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
     return text if has_bindings(text) else former_text(bound, {})
 
 
-def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, place: str) -> None:
+def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, clause: str) -> None:
     if expression.type != BOOL:
-        shown = type_by_oid(expression.type).display
+        type_name = type_by_oid(expression.type).display
         at = 0 if isinstance(node, str) else Shared(environment(ddl)).position(location_of(node))
-        raise QueryError(f"argument of {place} must be type boolean, not type {shown}", "42804", position=at)
+        raise QueryError(f"argument of {clause} must be type boolean, not type {type_name}", "42804", position=at)
 
 
 def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expression | None:
@@ -383,18 +383,18 @@ def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
     return ordered_around(value, shared, lambda inner: in_domains(shared, inner, domain))
 
 
-def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = frozenset()) -> tree.Expression:
+def _planned(ddl: Ddl, expression: tree.Expression, inlining: frozenset[int] = frozenset()) -> tree.Expression:
     """Inline simple SQL functions for a volatility check, because PostgreSQL judges them by their bodies.
 
-    `inside` holds the functions that are already being inlined, to stop recursion.
+    `inlining` holds the functions that are already being inlined, to stop recursion.
     """
 
     def opened(part: Any) -> tree.Expression | None:
         known = ddl.catalog.routines.get(part.proc) if isinstance(part, tree.Call) and part.volatile != "i" else None
-        body = None if known is None or part.proc in inside else inlined(known.routine, environment(ddl))
+        body = None if known is None or part.proc in inlining else inlined(known.routine, environment(ddl))
         if body is None:
             return None
-        parts = (_planned(ddl, body, inside | {part.proc}), *(_planned(ddl, arg, inside) for arg in part.args))
+        parts = (_planned(ddl, body, inlining | {part.proc}), *(_planned(ddl, arg, inlining) for arg in part.args))
         return tree.Call(part.proc, parts, part.type, volatile="i")
 
     planned: tree.Expression = walk.rewrite(expression, opened)
@@ -410,7 +410,7 @@ def is_immutable(expression: tree.Expression) -> bool:
     """Whether an expression depends only on its columns and parameters."""
     return not any(
         is_mutable(part)
-        or (isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part))
+        or (isinstance(part, tree.Call) and part.volatile != "i" and not _is_immutable_concat(part))
         or (isinstance(part, tree.IoCast) and not _text_is_immutable(part.arg.type, part.type))
         for part in walk.nodes(expression)
     )
@@ -423,7 +423,7 @@ PostgreSQL inlines these functions, so their volatility is that of this argument
 """
 
 
-def _inlined(call: tree.Call) -> bool:
+def _is_immutable_concat(call: tree.Call) -> bool:
     position = _ANY_TEXT_CONCATENATION.get(call.proc)
     return position is not None and _text_is_immutable(call.args[position].type, TEXT)
 

@@ -125,13 +125,13 @@ async def _locked(ddl: Ddl, table: Table, word: str, *, skips: bool, named: bool
     except OutdatedError as error:
         if error.sqlstate != "42P01":
             raise
-        sqlstate, why = "42P01", "relation no longer exists"
+        sqlstate, reason = "42P01", "relation no longer exists"
     except QueryError as error:
         if not skips or error.sqlstate != "55P03":
             raise
-        sqlstate, why = "55P03", "lock not available"
+        sqlstate, reason = "55P03", "lock not available"
     if named:
-        ddl.ctx.notice("WARNING", sqlstate, f'skipping {word.lower()} of "{table.name}" --- {why}')
+        ddl.ctx.notice("WARNING", sqlstate, f'skipping {word.lower()} of "{table.name}" --- {reason}')
     return None
 
 
@@ -158,8 +158,8 @@ async def analyze(ddl: Ddl, node: Node, target: Target) -> None:
 
 async def store_statistics(ddl: Ddl, locked: Table, found: TableStatistics) -> None:
     """Replace a table's statistics in the session's transaction."""
-    place = ddl.database_id, locked.id
-    await put_locked(ddl.transaction, {statistics_key(place): encode_statistics(place, found)})
+    table_key = ddl.database_id, locked.id
+    await put_locked(ddl.transaction, {statistics_key(table_key): encode_statistics(table_key, found)})
     ddl.ctx.catalog = ddl.catalog.with_statistics({locked.id: found}, committed=False)
 
 

@@ -62,18 +62,18 @@ async def altered_object[Kind: NamedObject](ddl: Ddl, names: Sequence[str], kind
     return await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
 
 
-def _ensure_free(ddl: Ddl, found: NamedObject, schema: Schema | None, name: str) -> None:
+def _ensure_name_unused(ddl: Ddl, found: NamedObject, schema: Schema | None, name: str) -> None:
     if ddl.catalog.objects.named(type(found), 0 if schema is None else schema.id, name, method_of(found)) is not None:
-        place = "" if schema is None else f' in schema "{schema.name}"'
+        in_schema = "" if schema is None else f' in schema "{schema.name}"'
         raise QueryError(
-            f'{KIND_OF[type(found)]} "{name}"{for_method(method_of(found))} already exists{place}', "42710"
+            f'{KIND_OF[type(found)]} "{name}"{for_method(method_of(found))} already exists{in_schema}', "42710"
         )
 
 
 async def rename_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], name: str) -> None:
     """ALTER ... RENAME TO."""
     found = await altered_object(ddl, names, kind)
-    _ensure_free(ddl, found, ddl.catalog.schema_by_id(found.schema_id), name)
+    _ensure_name_unused(ddl, found, ddl.catalog.schema_by_id(found.schema_id), name)
     await ddl.revise(found, name=name)
 
 
@@ -85,14 +85,14 @@ async def move_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], s
         return
     if schema.temporary_session or schema.name in SYSTEM_SCHEMAS:
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
-    _ensure_free(ddl, found, schema, found.name)
+    _ensure_name_unused(ddl, found, schema, found.name)
     await ddl.revise(found, schema_id=schema.id)
 
 
 async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], owner: int) -> None:
     """ALTER ... OWNER TO."""
     found = await altered_object(ddl, names, kind)
-    role, what = ddl.catalog.role_by_id(owner), _for_superusers(found)
+    role, what = ddl.catalog.role_by_id(owner), _superuser_only_kind(found)
     # As in PostgreSQL, only a superuser may give a database-wide or schema-wide publication to an ordinary role.
     if what and not (role and role.superuser) and (ddl.ctx.access is not None or isinstance(found, Subscription)):
         message = f'permission denied to change owner of {KIND_OF[kind]} "{found.name}"'
@@ -100,7 +100,7 @@ async def own_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], ow
     await ddl.revise(found, owner=owner)
 
 
-def _for_superusers(found: NamedObject) -> str:
+def _superuser_only_kind(found: NamedObject) -> str:
     """Describe an object that only superusers can create, for an error hint. Empty for other objects."""
     if isinstance(found, Publication) and (found.all_tables or found.schemas):
         return f"FOR {'ALL TABLES' if found.all_tables else 'TABLES IN SCHEMA'} publication"

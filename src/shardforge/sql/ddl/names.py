@@ -139,7 +139,7 @@ def find_user_relation(ddl: Ddl, node: Node) -> StoredRelation | IndexRelation:
     """Resolve a RangeVar. Raises: 42P01 if there is no such relation, 42501 for a system catalog."""
     found = find_existing(ddl, node)
     if isinstance(found, VirtualTable):
-        raise system_catalog(found)
+        raise system_catalog_error(found)
     return found
 
 
@@ -160,7 +160,7 @@ def find_table(ddl: Ddl, node: Node) -> Table:
     return found
 
 
-def system_catalog(relation: Relation) -> QueryError:
+def system_catalog_error(relation: Relation) -> QueryError:
     """The error for an attempt to change a catalog table."""
     return QueryError(f'permission denied: "{relation.name}" is a system catalog', "42501")
 
@@ -254,10 +254,10 @@ def checked_name(name: str) -> str:
     return encoded[:NAME_MAX].decode(errors="ignore")
 
 
-def refuse_kind(found: Relation, wanted: str) -> QueryError:
+def wrong_kind_error(found: Relation, expected: str) -> QueryError:
     """Build the error for a relation that is not of the kind that the statement specifies."""
-    article = "an" if wanted == "index" else "a"
-    return QueryError(f'"{found.name}" is not {article} {wanted}', "42809")
+    article = "an" if expected == "index" else "a"
+    return QueryError(f'"{found.name}" is not {article} {expected}', "42809")
 
 
 def duplicate_catalog_row(table: str, constraint: str, key: str) -> QueryError:

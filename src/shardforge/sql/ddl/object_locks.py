@@ -45,7 +45,7 @@ EXCLUSIVE: Final = sum(
 """Bit mask of the lock modes that all conflict with one another."""
 
 
-_AGAINST_SHARE: Final = sum(1 << mode for mode in CONFLICTS[TableLockMode.SHARE])
+_CONFLICTS_WITH_SHARE: Final = sum(1 << mode for mode in CONFLICTS[TableLockMode.SHARE])
 
 
 def builders_key(oid: int) -> int:
@@ -56,16 +56,16 @@ def builders_key(oid: int) -> int:
     return -(1 << 32 | oid)
 
 
-def keeps_builders_out(held: dict[int, int], key: int) -> bool:
+def blocks_index_builds(held: dict[int, int], key: int) -> bool:
     """Whether the `held` locks conflict with SHARE, which makes locking `builders_key` unnecessary."""
-    return bool(held.get(key, 0) & _AGAINST_SHARE)
+    return bool(held.get(key, 0) & _CONFLICTS_WITH_SHARE)
 
 
 def may_change(held: dict[int, int], key: int) -> bool:
     """Whether the `held` locks prevent all other transactions from changing an object."""
     modes = held.get(key, 0)
     if modes & 1 << TableLockMode.SHARE:
-        return keeps_builders_out(held, key) or builders_key(key) in held
+        return blocks_index_builds(held, key) or builders_key(key) in held
     return bool(modes & EXCLUSIVE)
 
 
@@ -77,9 +77,9 @@ def lock_key(kind: str, oid: int, database: int) -> int:
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 
-def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]:
+def new_references(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]:
     """The objects that `new` depends on and `old` did not, as (kind, oid). System objects are omitted."""
-    found = _named_by(new) - (set() if old is None else _named_by(old))
+    found = _referenced_by(new) - (set() if old is None else _referenced_by(old))
     before = [] if old is None else list(_queries(old))
     for query in _queries(new):
         if query not in before:  # a changed query may read other columns of the same relations
@@ -96,7 +96,7 @@ def _operators(descriptor: Descriptor | None) -> set[tuple[int, int]]:
     return {pair for text in texts for pair in product(functions_of_operators(text), operators_named(text))}
 
 
-def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:
+def _referenced_by(descriptor: Descriptor) -> set[tuple[str, int]]:
     """The schema and roles that an object references, and the objects that its expressions and triggers use."""
     defaults = descriptor.default_acls if isinstance(descriptor, Database) else ()
     found = {("role", oid) for oid in roles_named(descriptor)} | {("schema", entry.schema) for entry in defaults}

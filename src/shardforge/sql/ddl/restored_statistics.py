@@ -38,12 +38,12 @@ type Typed = Sequence[tuple[int, Any]]
 """The arguments of a call as (type, value). Names and values alternate."""
 
 _REALS: Final = 1021  # the oid of real[]
-_PLACE: Final = {"schemaname": oids.TEXT, "relname": oids.TEXT}
-_OF_RELATION: Final = _PLACE | {
+_NAME_ARGUMENTS: Final = {"schemaname": oids.TEXT, "relname": oids.TEXT}
+_RELATION_ARGUMENTS: Final = _NAME_ARGUMENTS | {
     "reltuples": oids.FLOAT4,
     **dict.fromkeys(("relpages", "relallvisible", "relallfrozen"), oids.INT4),
 }
-_OF_COLUMN: Final = _PLACE | {
+_COLUMN_ARGUMENTS: Final = _NAME_ARGUMENTS | {
     "attnum": oids.INT2,
     "inherited": oids.BOOL,
     "avg_width": oids.INT4,
@@ -117,7 +117,7 @@ class _Arguments:
 
 async def restore_relation(ddl: Ddl, arguments: Typed) -> bool:
     """Set a table's row count. Raises: 22023, 42P01, 42809, 42501."""
-    call = _Arguments(ddl, arguments, _OF_RELATION)
+    call = _Arguments(ddl, arguments, _RELATION_ARGUMENTS)
     table, rows = await _locked(ddl, call), call.given.get("reltuples", -1.0)
     if table is not None and rows >= 0:
         old = ddl.catalog.statistics_of(table) or TableStatistics(rows, {}, {}, table.storage_id)
@@ -127,7 +127,7 @@ async def restore_relation(ddl: Ddl, arguments: Typed) -> bool:
 
 async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
     """Set the given statistics of a column. Raises: the same as `restore_relation`, and 42703."""
-    call = _Arguments(ddl, arguments, _OF_COLUMN)
+    call = _Arguments(ddl, arguments, _COLUMN_ARGUMENTS)
     table = await _locked(ddl, call)
     if table is None:
         return call.whole
@@ -151,7 +151,7 @@ async def restore_column(ddl: Ddl, arguments: Typed) -> bool:
 
 async def _locked(ddl: Ddl, call: _Arguments) -> Table | None:
     """Resolve and lock the table that a call names. Returns None for an index."""
-    node = {name: abridged(call.required(name)) for name in _PLACE}
+    node = {name: abridged(call.required(name)) for name in _NAME_ARGUMENTS}
     found = find_existing(ddl, node)
     table = found.table if isinstance(found, IndexRelation) else found
     if not isinstance(table, Table):

@@ -42,7 +42,7 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
     await new_schema(ddl, name, owner)
     ddl.inside = (name,)
     for element in sorted(node.get("schemaElts", []), key=lambda found: _ORDER.index(_kind(found))):
-        await run(ddl, _placed(element, name))
+        await run(ddl, _with_schema(element, name))
     ddl.inside = ()
     return "CREATE SCHEMA"
 
@@ -71,7 +71,7 @@ def _check_name(name: str) -> None:
         )
 
 
-def _placed(element: Node, schema: str) -> Node:
+def _with_schema(element: Node, schema: str) -> Node:
     """Qualify the object of a nested statement with the schema that is being created."""
     ((kind, node),) = element.items()
     if kind == "GrantStmt":

@@ -26,9 +26,9 @@ from shardforge.sql.ddl.names import (
     find_dotted,
     missing,
     range_name,
-    refuse_kind,
     shown,
     strings,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.sequence_options import (
     apply_options,
@@ -102,7 +102,7 @@ def find_sequence(ddl: Ddl, node: Node, *, missing_ok: bool = False) -> Sequence
         ddl.notice(f'relation "{shown(*range_name(ddl, node))}" does not exist, skipping')
         return None
     if not isinstance(found, Sequence):
-        raise refuse_kind(found, "sequence")
+        raise wrong_kind_error(found, "sequence")
     return found
 
 

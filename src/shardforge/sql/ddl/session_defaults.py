@@ -94,13 +94,13 @@ def _check_views(ddl: Ddl, database: Database) -> None:
         try:
             outputs = bind_view(Scope(Shared(environment)), view).outputs
         except QueryError as error:
-            raise _stopped_by(relation.name, database, error.message) from None
+            raise _blocking_view_error(relation.name, database, error.message) from None
         for column, output in zip(relation.columns, outputs, strict=False):
             if output.type not in (column.type_oid, oids.UNKNOWN):
-                raise _stopped_by(relation.name, database, f'column "{column.name}" has a different type')
+                raise _blocking_view_error(relation.name, database, f'column "{column.name}" has a different type')
 
 
-def _stopped_by(view: str, database: Database, reason: str) -> QueryError:
+def _blocking_view_error(view: str, database: Database, reason: str) -> QueryError:
     return QueryError(
         f'cannot change the version of database "{database.name}" because view "{view}" depends on it',
         "2BP01",

@@ -22,7 +22,7 @@ from shardforge.sql.types.datetime.interval_text import (
     parse_interval,
 )
 
-_LISTS: Final = NAME_LISTS | {
+_LIST_SETTINGS: Final = NAME_LISTS | {
     "createrole_self_grant",
     "datestyle",
     "pgaudit.log",
@@ -45,7 +45,7 @@ class _SessionSettings(Protocol):
 def value_of(node: Node) -> str:
     """Flatten the arguments of a VariableSetStmt to a string. Raises: 22023."""
     name, values = node["name"], [constant(arg) for arg in node["args"]]
-    if len(values) > 1 and name.lower() not in _LISTS:
+    if len(values) > 1 and name.lower() not in _LIST_SETTINGS:
         raise QueryError(f"SET {name} takes only one argument", "22023")
     return ", ".join(map(quote_identifier, values) if name.lower() in NAME_LISTS else values)
 

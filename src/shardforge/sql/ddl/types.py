@@ -10,7 +10,7 @@ from typing import Final
 from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.typenames import WrittenType, type_below_domain
+from shardforge.sql.bind.typenames import WrittenType, domain_base_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import position_of, shown, split_name, strings
@@ -98,7 +98,7 @@ def type_name(ddl: Ddl, node: Node) -> WrittenType:
         if oid in DOMAIN_OIDS:
             if node.get("typmods"):
                 raise QueryError(f'type modifier is not allowed for type "{name}"', "42601", position=position_of(node))
-            return type_below_domain(ddl.catalog, oid, name, array=bool(node.get("arrayBounds")))
+            return domain_base_type(ddl.catalog, oid, name, array=bool(node.get("arrayBounds")))
         found = find_type(oid)
     if found is None:
         if ddl.catalog.relation(schema, name, ddl.search_path) is not None:

@@ -67,8 +67,8 @@ class AccessReader:
         self._has_lists = any(match.many for match in access.equal)
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
-        places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
-        self._parameters = places if len(places) == len(access.equal) else None
+        param_indexes = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
+        self._parameters = param_indexes if len(param_indexes) == len(access.equal) else None
         """The parameter index of each equality value, or None unless all the values are parameters."""
 
     @staticmethod
@@ -101,7 +101,7 @@ class AccessReader:
             values = [match(row, ctx) for match in self._matches]
         else:
             params = ctx.params
-            values = [params[place] for place in self._parameters]
+            values = [params[index] for index in self._parameters]
         if _has_null(values):
             return None
         assert self._entry_key is not None, "asked of a point access"
@@ -134,7 +134,7 @@ class AccessReader:
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
         if self.access.region is not None:
-            return united(self._spans_in(self.access.region, row, ctx))
+            return united(self._region_spans(self.access.region, row, ctx))
         if not self._has_lists:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
@@ -157,13 +157,13 @@ class AccessReader:
         """Whether one of the values is NULL in a condition other than IS NULL, so that no row can match."""
         return None in values and sum([value is None for value in values]) > self._nulls
 
-    def _spans_in(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
+    def _region_spans(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
         """Return the spans for a predicate on a range, an inet value or a ctid (a `Region`). They can overlap."""
         assert self._operand is not None, "a region has one"
-        given = self._operand(row, ctx)
-        if given is None:
+        operand = self._operand(row, ctx)
+        if operand is None:
             return []
-        operands = [one for one in each(given.elements) if one is not None] if region.many else [given]
+        operands = [one for one in each(operand.elements) if one is not None] if region.many else [operand]
         if self._ctids is not None:
             return self._ctids.of(operands)
         keys = self.space.regions[len(self._matches)]

@@ -79,9 +79,9 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         types = direct + tuple(_sorted_value(key).type for key in call.order_by)
     else:
         types = tuple(arg.type for arg in call.args)
-    of_sorted = ordered_set(call.name, types, _order_of(call.order_by[0]) if call.order_by else "")
-    if of_sorted is not None:
-        return _OrderedSet(call, of_sorted, layout)
+    ordered_set_function = ordered_set(call.name, types, _order_of(call.order_by[0]) if call.order_by else "")
+    if ordered_set_function is not None:
+        return _OrderedSet(call, ordered_set_function, layout)
     found = aggregate(call.name, types, call.type)
     if call.order:
         found = extreme_in(call.order, call.type, greatest=call.name == "max")
@@ -89,13 +89,13 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
         names = ", ".join(format_type(oid) for oid in types)
         raise unsupported(f"aggregate {call.name}({names})")
     if call.filter is None:
-        quick = _by_row(call, found, layout)
+        batched = _by_row(call, found, layout)
     else:
         # With subqueries or possible side effects, the filter and the arguments must alternate row by row.
         inner = None if is_delicate((call.filter, call.args)) else _by_row(replace(call, filter=None), found, layout)
-        quick = None if inner is None else _Filtered(inner, call.filter, layout)
-    if quick is not None:
-        return quick
+        batched = None if inner is None else _Filtered(inner, call.filter, layout)
+    if batched is not None:
+        return batched
     return _Collected(call, found, layout) if call.distinct or call.order_by else _Plain(call, found, layout)
 
 
@@ -165,8 +165,8 @@ class _CountRows(ByRow):
 class _OneArgument(ByRow):
     """A strict aggregate of one argument."""
 
-    def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
-        self._found = found
+    def __init__(self, call: tree.AggregateCall, implementation: AggregateImplementation, layout: Layout) -> None:
+        self._found = implementation
         self._values = values_function(call.args[0], layout)
         self._is_wide = not is_narrow(call.type)
 
@@ -231,34 +231,34 @@ class _Filtered(ByRow):
 class _Plain:
     """The general accumulator for aggregates that process rows in input order."""
 
-    def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
-        self._found = found
+    def __init__(self, call: tree.AggregateCall, implementation: AggregateImplementation, layout: Layout) -> None:
+        self._found = implementation
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         self._filter = compile_optional(call.filter, layout)
         is_wide = not is_narrow(call.type)
-        self._folds_wide = is_wide and found.folds
-        self._keeps = is_wide and not found.folds
-        self._keeps_wide = self._keeps and not all(is_narrow(arg.type) for arg in call.args)
+        self._folds_wide = is_wide and implementation.folds
+        self._retains_input = is_wide and not implementation.folds
+        self._retains_wide_input = self._retains_input and not all(is_narrow(arg.type) for arg in call.args)
 
     def begin(self, ctx: Any, account: Account) -> Any:
         return self._found.init(ctx.eval) if self._found.needs_context else self._found.init()
 
     def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
-        found, arguments, wanted = self._found, self._arguments, self._filter
-        before, taken = state, 0
-        kept = growth.kept if growth is not None and self._keeps_wide else None
+        implementation, arguments, condition = self._found, self._arguments, self._filter
+        before, row_count = state, 0
+        retained = growth.kept if growth is not None and self._retains_wide_input else None
         for part in parts(rows):
             for row in part:
-                if wanted is None or wanted(row, ctx):
+                if condition is None or condition(row, ctx):
                     values = [argument(row, ctx) for argument in arguments]
-                    if not (found.strict and None in values):
-                        state = found.step(state, *values)
-                        taken += 1
-                        if kept is not None:
-                            kept.append(tuple(values))
+                    if not (implementation.strict and None in values):
+                        state = implementation.step(state, *values)
+                        row_count += 1
+                        if retained is not None:
+                            retained.append(tuple(values))
         if growth is not None:
-            if self._keeps and kept is None:
-                growth.size += taken * len(arguments) * NARROW_BYTES
+            if self._retains_input and retained is None:
+                growth.size += row_count * len(arguments) * NARROW_BYTES
             elif self._folds_wide and state is not before:
                 growth.size += size_of(state) - size_of(before)
         return state
@@ -283,18 +283,18 @@ class _Direct:
         """Return the values to store with a row, or None if they are the same for all groups."""
         return tuple([function(row, ctx) for function in self._functions]) if self._varies else None
 
-    def of_group(self, given: Row | None, ctx: Any) -> Row:
-        """Return the values for a group. `given` is the result of `of_row` for one of its rows."""
+    def of_group(self, direct_values: Row | None, ctx: Any) -> Row:
+        """Return the values for a group. `direct_values` is the result of `of_row` for one of its rows."""
         if self._varies:
-            return (None,) * len(self._functions) if given is None else given
+            return (None,) * len(self._functions) if direct_values is None else direct_values
         return tuple([function((), ctx) for function in self._functions])
 
 
 class _Collected:
     """An aggregate with DISTINCT or ORDER BY, which sorts its input first."""
 
-    def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
-        self._found = found
+    def __init__(self, call: tree.AggregateCall, implementation: AggregateImplementation, layout: Layout) -> None:
+        self._found = implementation
         self._distinct = call.distinct
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         order_by = call.order_by
@@ -302,20 +302,20 @@ class _Collected:
             compared = tuple(map(tree.keyed, call.args, call.orders)) or call.args
             order_by += tuple(tree.SortKey(value, descending=False, nulls_first=False) for value in compared)
         self._order = [order_key(key, layout) for key in order_by]
-        self._first_of_arguments = len(call.order_by)
+        self._argument_keys_start = len(call.order_by)
         self._filter = compile_optional(call.filter, layout)
 
     def begin(self, ctx: Any, account: Account) -> MergeSort:
         return _collection(account)
 
     def add(self, state: MergeSort, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> MergeSort:
-        found, wanted = self._found, self._filter
+        implementation, condition = self._found, self._filter
         for row in rows:
             yield_point()
-            if wanted is not None and not wanted(row, ctx):
+            if condition is not None and not condition(row, ctx):
                 continue
             values = [argument(row, ctx) for argument in self._arguments]
-            if found.strict and None in values:
+            if implementation.strict and None in values:
                 continue
             keys = [order(row, ctx) for order in self._order]
             state.rows.append((keys, values))
@@ -324,19 +324,19 @@ class _Collected:
         return state
 
     def end(self, state: MergeSort, ctx: Any) -> Any:
-        found = self._found
-        result = found.init(ctx.eval) if found.needs_context else found.init()
+        implementation = self._found
+        result = implementation.init(ctx.eval) if implementation.needs_context else implementation.init()
         last: Any = None
         for rows in state.ordered():
             for keys, values in rows:
                 yield_point()
                 if self._distinct:
-                    identity = keys[self._first_of_arguments :]
+                    identity = keys[self._argument_keys_start :]
                     if identity == last:
                         continue
                     last = identity
-                result = found.step(result, *values)
-        return found.final(result)
+                result = implementation.step(result, *values)
+        return implementation.final(result)
 
 
 class _FewValues:
@@ -353,11 +353,11 @@ class _Distinct(ByRow):
     Each group starts with a set. If the set grows too large, the group switches to a `_Collected` state.
     """
 
-    def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
-        self._found = found
+    def __init__(self, call: tree.AggregateCall, implementation: AggregateImplementation, layout: Layout) -> None:
+        self._found = implementation
         self._values = values_function(call.args[0], layout)
         value = tree.ColumnRef(ColumnId(-1), call.args[0].type)
-        self._many = _Collected(replace(call, args=(value,)), found, {value.column: 0})
+        self._many = _Collected(replace(call, args=(value,)), implementation, {value.column: 0})
 
     def begin(self, ctx: Any, account: Account) -> Any:
         return _FewValues(account)
@@ -397,11 +397,11 @@ class _Distinct(ByRow):
     def end(self, state: Any, ctx: Any) -> Any:
         if not isinstance(state, _FewValues):
             return self._many.end(state, ctx)
-        found = self._found
-        result = found.init(ctx.eval) if found.needs_context else found.init()
+        implementation = self._found
+        result = implementation.init(ctx.eval) if implementation.needs_context else implementation.init()
         for value in sorted([one for one in state.values if one is not None]):
-            result = found.step(result, value)
-        return found.final(found.step(result, None) if None in state.values else result)
+            result = implementation.step(result, value)
+        return implementation.final(implementation.step(result, None) if None in state.values else result)
 
 
 class _OrderedSet:
@@ -423,10 +423,10 @@ class _OrderedSet:
             if self._filter is None or self._filter(row, ctx):
                 value = self._value(row, ctx)
                 if value is not None:
-                    key, given = self._order(row, ctx), self._direct.of_row(row, ctx)
-                    state.rows.append((key, value, given))
+                    key, direct_values = self._order(row, ctx), self._direct.of_row(row, ctx)
+                    state.rows.append((key, value, direct_values))
                     if growth is not None:
-                        growth.collected.append((None if key[-1] is value else key[-1], value, given))
+                        growth.collected.append((None if key[-1] is value else key[-1], value, direct_values))
         return state
 
     def end(self, state: MergeSort, ctx: Any) -> Any:
@@ -454,18 +454,18 @@ class _Hypothetical:
         self._compute = compute
         self._order = [order_key(key, layout) for key in call.order_by]
         self._filter = compile_optional(call.filter, layout)
-        probe = {ColumnId(-1 - place): place for place in range(len(call.direct_args))}
+        probe = {ColumnId(-1 - position): position for position in range(len(call.direct_args))}
         self._direct = _Direct(call, layout)
         self._probe = [
             order_key(
                 tree.SortKey(
-                    tree.ColumnRef(ColumnId(-1 - place), key.expression.type),
+                    tree.ColumnRef(ColumnId(-1 - position), key.expression.type),
                     key.descending,
                     key.nulls_first,
                 ),
                 probe,
             )
-            for place, key in enumerate(call.order_by)
+            for position, key in enumerate(call.order_by)
         ]
 
     def begin(self, ctx: Any, account: Account) -> MergeSort:
@@ -475,26 +475,26 @@ class _Hypothetical:
         for row in rows:
             yield_point()
             if self._filter is None or self._filter(row, ctx):
-                keys, given = [order(row, ctx) for order in self._order], self._direct.of_row(row, ctx)
-                state.rows.append((keys, given))
+                keys, direct_values = [order(row, ctx) for order in self._order], self._direct.of_row(row, ctx)
+                state.rows.append((keys, direct_values))
                 if growth is not None:
-                    growth.collected.append((given, *[key[-1] for key in keys]))
+                    growth.collected.append((direct_values, *[key[-1] for key in keys]))
         return state
 
     def end(self, state: MergeSort, ctx: Any) -> Any:
-        wanted: Any = None
+        probe_key: Any = None
         count = before = peers = distinct = 0
         last: Any = None
         for rows in state.ordered():
             count += len(rows)
-            for key, given in rows:
+            for key, direct_values in rows:
                 yield_point()
-                if wanted is None:
-                    values = self._direct.of_group(given, ctx)
-                    wanted = [order(values, ctx) for order in self._probe]
-                if key == wanted:
+                if probe_key is None:
+                    values = self._direct.of_group(direct_values, ctx)
+                    probe_key = [order(values, ctx) for order in self._probe]
+                if key == probe_key:
                     peers += 1
-                elif key < wanted:
+                elif key < probe_key:
                     before += 1
                     distinct += key != last
                     last = key

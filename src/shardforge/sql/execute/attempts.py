@@ -21,7 +21,7 @@ from shardforge.sql.execute.host import ExecHost
 from shardforge.txn.coordinator import Transaction
 
 
-def _not_retried() -> QueryError:
+def _cannot_retry_error() -> QueryError:
     """Return the error for a statement whose failed attempt cannot be undone."""
     return QueryError(
         "could not serialize access due to concurrent update",
@@ -55,7 +55,7 @@ class Attempts:
         """Undo the failed attempt's side effects before a retry. Raises 40001 if that is impossible."""
         session = self._session
         if self._permanent_state() != self._before or self._has_released_older_lock():
-            raise _not_retried()
+            raise _cannot_retry_error()
         session.sequences.replay(self._draws)
         session.settings.rollback_to(self._settings)
         session.channels.rollback_to(self._channels)

@@ -12,7 +12,7 @@ from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
 from shardforge.sql.execute.adaptive.join import AdaptiveJoin
-from shardforge.sql.execute.adaptive.lazy_plan import LazyPlan, may_compile_late
+from shardforge.sql.execute.adaptive.lazy_plan import LazyPlan, can_compile_lazily
 from shardforge.sql.execute.adaptive.lead import Lead
 from shardforge.sql.execute.adaptive.race import Race, Rival
 from shardforge.sql.execute.dml.change import compile_change
@@ -64,18 +64,18 @@ class Compiler:
     def compile_over(self, node: Node, given: Operator) -> Operator:
         """Compile a plan whose `GivenRows` leaf is the operator `given`."""
         before, self._given = self._given, given
-        made = self.compile(node)
+        operator = self.compile(node)
         self._given = before
-        return made
+        return operator
 
     def compile(self, node: Node) -> Operator:
         """Compile a node and its subtree."""
-        made = self._sources(node)
-        if made is None:
-            made = self._operators(node)
-        if made is not self._given:
-            self._made.append(made)
-        return made if self._wrap is None else self._wrap(node, made)
+        operator = self._sources(node)
+        if operator is None:
+            operator = self._compile_operator(node)
+        if operator is not self._given:
+            self._made.append(operator)
+        return operator if self._wrap is None else self._wrap(node, operator)
 
     def has_effects(self, since: int = 0) -> bool:
         """Whether any operator compiled so far, starting at index `since`, has side effects."""
@@ -111,7 +111,7 @@ class Compiler:
                 return Merge(node, self, [compile_change(change, self) for change in changes])
         return None
 
-    def _operators(self, node: Node) -> Operator:
+    def _compile_operator(self, node: Node) -> Operator:
         match node:
             case nodes.Filter(input=inner, condition=condition):
                 before = len(self._made)
@@ -146,9 +146,9 @@ class Compiler:
                 return MergeAppend(columns, [self.compile(inner) for inner in inputs], keys)
             case nodes.Append(columns=columns, inputs=inputs):
                 return basic.Append(columns, [self.compile(inner) for inner in inputs])
-        return self._joins_and_groups(node)
+        return self._compile_join(node)
 
-    def _joins_and_groups(self, node: Node) -> Operator:
+    def _compile_join(self, node: Node) -> Operator:
         match node:
             case nodes.HashJoin():
                 return joins.HashJoin(
@@ -179,43 +179,43 @@ class Compiler:
                 source = self._scan(scan)
                 if source.access.owns is None:
                     return counting.CountRows(columns, source)
-        return self._adaptive(node)
+        return self._compile_adaptive(node)
 
     def _scan(self, node: nodes.TableScan, layout: Layout | None = None) -> scans.TableScanOperator:
         scan = scans.TableScanOperator(node, layout)
         self.scans.append(scan)
         return scan
 
-    def _in_reserve(self, node: Node) -> Operator:
+    def _compile_fallback(self, node: Node) -> Operator:
         """Compile an alternative plan that an execution can switch to, lazily if possible.
 
         Under EXPLAIN ANALYZE it is compiled immediately, because every plan needs its counters.
         """
-        return LazyPlan(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
+        return LazyPlan(node, _compiled) if self._wrap is None and can_compile_lazily(node) else self.compile(node)
 
     def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
         lefts = basic.GivenRows(look_ups.left.columns)  # the real input is already open, and must not be narrowed
-        right = self._in_reserve(hashed.right)
+        right = self._compile_fallback(hashed.right)
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition
         )
         return AdaptiveJoin(look_ups, hashing, hashed)
 
-    def _adaptive(self, node: Node) -> Operator:
+    def _compile_adaptive(self, node: Node) -> Operator:
         match node:
             case nodes.Race(scan=scan):
                 rivals = [
-                    Rival(AccessReader(scan.table, rival.access, {}), self._in_reserve(rival.plan), rival.pace)
+                    Rival(AccessReader(scan.table, rival.access, {}), self._compile_fallback(rival.plan), rival.pace)
                     for rival in node.rivals
                 ]
                 return Race(self._scan(scan), rivals, node)
             case nodes.Choice(plans=(first, second), top=top, budget=budget):
-                plans = [self.compile(first), self._in_reserve(second)]
+                plans = [self.compile(first), self._compile_fallback(second)]
                 return Choice(plans, node.sorting, sorting.compiled_top(top), budget)
             case nodes.Lead(plans=(best, *rivals)):
-                return Lead([self.compile(best), *map(self._in_reserve, rivals)], node)
+                return Lead([self.compile(best), *map(self._compile_fallback, rivals)], node)
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
-                return Branch(guard, self.compile(then), self._in_reserve(otherwise))
+                return Branch(guard, self.compile(then), self._compile_fallback(otherwise))
             case nodes.Parameter(input=inner, value=value):
                 return Parameter(self.compile(inner), self.compile(value))
         return self._groups(node)

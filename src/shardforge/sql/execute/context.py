@@ -170,7 +170,7 @@ class ExecContext:
         while (due := self.deferral.take(self, everything=everything)) is not None:
             run = Run(self, ())
             run.redefined = self.session.overlay
-            await run.work_off(due[0], due[1])
+            await run.run_queued_work(due[0], due[1])
             await run.finish()
 
     def transaction_ended(self) -> None:
@@ -375,10 +375,10 @@ class Run:
         This yields to other sessions, because one row can have many index entries.
         """
         check_write(self.exec.session, table)
-        for some in parts(writes):
+        for batch in parts(writes):
             if self.written is not None:
-                self.written.update([key for key, _ in some])
-            self.transaction.put_all(some, unique)
+                self.written.update([key for key, _ in batch])
+            self.transaction.put_all(batch, unique)
             unique = ()
 
     async def load(self, table: Table, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
@@ -391,9 +391,9 @@ class Run:
         self.transaction.writes.hidden = self.written = None
         while (queued := self.after) is not None:
             self.after = None
-            await self.work_off(queued, self.exec.deferral.keep_deferred(queued, self.exec))
+            await self.run_queued_work(queued, self.exec.deferral.keep_deferred(queued, self.exec))
 
-    async def work_off(self, queued: WorkQueue, tasks: set[Task]) -> None:
+    async def run_queued_work(self, queued: WorkQueue, tasks: set[Task]) -> None:
         """Run the queued checks, foreign key actions and triggers of these tasks. Each sees all earlier writes."""
         if not tasks:
             return

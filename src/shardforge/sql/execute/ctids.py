@@ -26,14 +26,14 @@ class CtidSpans:
         self._table_of = table_finder([table])
         number = ctid_column(table)
         self._is_numbered = number is not None
-        self._digested: list[Bounds] = []
+        self._digest_spans: list[Bounds] = []
         """The spans of the rows whose ctids are digests of their keys."""
         if number is None or (number != ROWID_COLUMN and space.kind == "colocated"):
-            self._digested = space.whole()
+            self._digest_spans = space.whole()
         elif number != ROWID_COLUMN:
-            self._digested = space.spans(high=Limit(0, inclusive=False))
+            self._digest_spans = space.spans(high=Limit(0, inclusive=False))
             if column_of(table, number).type_oid == oids.INT8:
-                self._digested += space.spans(low=Limit(NUMBER_MAX, inclusive=False))
+                self._digest_spans += space.spans(low=Limit(NUMBER_MAX, inclusive=False))
 
     def of(self, ctids: Iterable[Tid]) -> list[Bounds]:
         """Return spans that contain the rows with these ctids. The spans can overlap."""
@@ -47,4 +47,4 @@ class CtidSpans:
                     keys.append(self._space.unique_key((ctid.number,), (ctid.number,)))
             elif self._table_of(ctid.key) is not None:  # the ctid may come from another table
                 keys.append(ctid.key)
-        return [(key, key + b"\x00") for key in keys] + (self._digested if may_be_digest else [])
+        return [(key, key + b"\x00") for key in keys] + (self._digest_spans if may_be_digest else [])

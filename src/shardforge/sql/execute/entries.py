@@ -22,14 +22,14 @@ class EntryReader:
 
     def __init__(self, table: Table, index: Index, attnums: Sequence[int]) -> None:
         entry, row = IndexSpace(table, index), IndexSpace(table, table.indexes[0])
-        of_entry = _needed(entry.told(), attnums)
-        known = [attnum for attnum, _ in of_entry]
-        of_row = _needed(row.told(), [attnum for attnum in attnums if attnum not in known])
-        self._entry_at, self._entry_forms = entry.columns_at(), [form for _, form in of_entry]
-        self._row_at, self._row_forms = row.columns_at(), [form for _, form in of_row]
-        read = [0, *known, *(attnum for attnum, _ in of_row)]
+        entry_columns = _needed(entry.told(), attnums)
+        entry_attnums = [attnum for attnum, _ in entry_columns]
+        row_key_columns = _needed(row.told(), [attnum for attnum in attnums if attnum not in entry_attnums])
+        self._entry_at, self._entry_forms = entry.columns_offset(), [form for _, form in entry_columns]
+        self._row_at, self._row_forms = row.columns_offset(), [form for _, form in row_key_columns]
+        read = [0, *entry_attnums, *(attnum for attnum, _ in row_key_columns)]
         self._places = [read.index(attnum) for attnum in attnums]
-        parts = enumerate((*index.columns[: len(of_entry)], *row.index.columns[: len(of_row)]), 1)
+        parts = enumerate((*index.columns[: len(entry_columns)], *row.index.columns[: len(row_key_columns)]), 1)
         self._texts = [(place, key_text(part.order)) for place, part in parts if part.order and place in self._places]
 
     def rows(self, entries: list[tuple[bytes, bytes]]) -> list[Row]:
@@ -51,4 +51,4 @@ class EntryReader:
 
 def _needed(told: list[tuple[int, int]], attnums: Sequence[int]) -> list[tuple[int, int]]:
     """Return the leading columns of a key, up to the last wanted one."""
-    return told[: max([place + 1 for place, (attnum, _) in enumerate(told) if attnum in attnums], default=0)]
+    return told[: max([position + 1 for position, (attnum, _) in enumerate(told) if attnum in attnums], default=0)]

@@ -261,16 +261,16 @@ class Executable:
                     run.memo.pop(Attempts, None)  # cascades fire statement triggers after the attempts have ended
                     if choices is not None:
                         choices.release_unwanted(run.transaction)
-                        await run.transaction.row_locks.wait_until_freed()
+                        await run.transaction.row_locks.wait_for_releases()
                     return run, result
                 finally:
                     run.end()
                 if planning is not None and await run.replanned():
                     if choices is not None:
                         choices.release_unwanted(run.transaction)
-                    newer: Executable = planning.executable
-                    newer.check(params)
-                    return None, await newer._run_to_end(context, params, wanted, planning, fired)
+                    replanned: Executable = planning.executable
+                    replanned.check(params)
+                    return None, await replanned._run_to_end(context, params, wanted, planning, fired)
         finally:
             if attempts is not None:
                 attempts.end()
@@ -357,41 +357,41 @@ class Executable:
         """
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
-        held: list[Row] = []
+        buffered: list[Row] = []
         try:
-            if query.goes_at_once(run, large):
+            if query.starts_columnar(run, large):
                 raise ManyRowsError
             async with aclosing(self._batches(run, goal)) as batches:
                 async for batch in batches:
-                    if run.seen_max < NO_LIMIT and len(held) + len(batch) <= large.rows_held:
-                        held += batch
+                    if run.seen_max < NO_LIMIT and len(buffered) + len(batch) <= large.rows_held:
+                        buffered += batch
                         continue
                     run.seen_max = NO_LIMIT  # the first row is about to be returned, so a restart is impossible
-                    for kept in chunks(held):
-                        yield kept
-                    held = []
+                    for chunk in chunks(buffered):
+                        yield chunk
+                    buffered = []
                     yield batch
-            for kept in chunks(held):
-                yield kept
+            for chunk in chunks(buffered):
+                yield chunk
         except ManyRowsError:
             await large.wait(run, query.patience(run, large))
         else:
             return
         async with aclosing(large.batches(query.query, run)) as found:
-            async for answer in found:
-                if answer is None:
+            async for columnar_batch in found:
+                if columnar_batch is None:
                     break
-                yield answer
+                yield columnar_batch
             else:
                 return
         run.transaction.begin_statement()
         await run.replanned()
         current: Executable = self if run.planning is None else run.planning.executable
         if current is self:
-            again = self._batches(Run(context, params), goal)
+            fallback = self._batches(Run(context, params), goal)
         else:
-            again = current.stream(context, params, wanted, run.planning)
-        async with aclosing(again) as batches:
+            fallback = current.stream(context, params, wanted, run.planning)
+        async with aclosing(fallback) as batches:
             async for batch in batches:
                 yield batch
 

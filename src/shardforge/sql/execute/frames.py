@@ -78,15 +78,15 @@ class FrameFinder:
             lasts = (self._row_bound(frame.end, at, end, total) + 1 for at in range(total))
         elif frame.mode == "groups":
             groups = _group_numbers(peer_start)
-            begins = array("q", (at for at in each(range(total)) if peer_start[at] == at))
-            firsts = (self._group_start(groups, begins, at, start, total) for at in range(total))
-            lasts = (self._group_end(groups, begins, at, end, total) for at in range(total))
+            group_starts = array("q", (at for at in each(range(total)) if peer_start[at] == at))
+            firsts = (self._group_start(groups, group_starts, at, start, total) for at in range(total))
+            lasts = (self._group_end(groups, group_starts, at, end, total) for at in range(total))
         elif self._offset_range:
             return self._range_bounds(rows, peer_start, peer_end, start, end, ctx)
         else:
             firsts = repeat(0, total) if frame.start == "unbounded_preceding" else peer_start
             lasts = repeat(total, total) if frame.end == "unbounded_following" else peer_end
-        return Bounds(_within(firsts, total), _within(lasts, total))
+        return Bounds(_clamped(firsts, total), _clamped(lasts, total))
 
     def _offset(self, function: Any, which: str, row: Row, ctx: Any) -> Any:
         if function is None:
@@ -108,19 +108,19 @@ class FrameFinder:
             return at
         return at - int(offset) if kind == "preceding" else at + int(offset)
 
-    def _group_start(self, groups: Sequence[int], begins: Sequence[int], at: int, offset: Any, total: int) -> int:
+    def _group_start(self, groups: Sequence[int], group_starts: Sequence[int], at: int, offset: Any, total: int) -> int:
         if self._frame.start == "unbounded_preceding":
             return 0
-        wanted = self._row_bound(self._frame.start, groups[at], offset, len(begins))
-        return begins[max(wanted, 0)] if wanted < len(begins) else total
+        target_group = self._row_bound(self._frame.start, groups[at], offset, len(group_starts))
+        return group_starts[max(target_group, 0)] if target_group < len(group_starts) else total
 
-    def _group_end(self, groups: Sequence[int], begins: Sequence[int], at: int, offset: Any, total: int) -> int:
+    def _group_end(self, groups: Sequence[int], group_starts: Sequence[int], at: int, offset: Any, total: int) -> int:
         if self._frame.end == "unbounded_following":
             return total
-        wanted = self._row_bound(self._frame.end, groups[at], offset, len(begins))
-        if wanted < 0:
+        target_group = self._row_bound(self._frame.end, groups[at], offset, len(group_starts))
+        if target_group < 0:
             return 0
-        return begins[wanted + 1] if wanted + 1 < len(begins) else total
+        return group_starts[target_group + 1] if target_group + 1 < len(group_starts) else total
 
     def _range_bounds(
         self, rows: Sequence[Row], peer_start: Sequence[int], peer_end: Sequence[int], start: Any, end: Any, ctx: Any
@@ -193,7 +193,7 @@ class FrameFinder:
         return frame
 
 
-def _within(bounds: Iterable[int], total: int) -> Numbers:
+def _clamped(bounds: Iterable[int], total: int) -> Numbers:
     """Clamp the bounds, one for each row, to the range from 0 to `total`."""
     return array("q", (min(max(bound, 0), total) for _, bound in zip(each(range(total)), bounds, strict=True)))
 

@@ -15,13 +15,13 @@ class Counters:
 
     def __init__(self, evaluation: EvalContext) -> None:
         self._clock = evaluation.clock_us
-        self._of: dict[int, Counted] = {}
+        self._by_node: dict[int, Counted] = {}
         self.scans: list[TableScanOperator] = []
 
     def wrap(self, node: Node, operator: Operator) -> Operator:
         """Wrap an operator so that its rows and time are recorded."""
         counted = Counted(operator, self)
-        self._of[id(node)] = counted
+        self._by_node[id(node)] = counted
         return counted
 
     def now_us(self) -> int:
@@ -34,7 +34,7 @@ class Counters:
         return self._times(node) + (f"\nRows Read: {sum(read)}" if read else "")
 
     def _times(self, node: Node) -> str:
-        counted = self._of.get(id(node))
+        counted = self._by_node.get(id(node))
         if counted is None:
             return ""
         if not counted.loops:

@@ -50,28 +50,28 @@ class InvertedReader:
 
     def question(self, row: Any, run: Run) -> tuple[bool, TermQuery]:
         """Return whether any row can match, and the combination of terms that matching rows must have."""
-        asked: list[TermQuery] = []
+        queries: list[TermQuery] = []
         for search, value_of in self._searches:
             value = value_of(row, run)
             if value is None:
                 return False, None
             ask = self._ask(search)
             operands = [one for one in each(value.elements) if one is not None] if search.many else [value]
-            asked.append(_numbered(either([ask(run.eval, one) for one in each(operands)]), search.column))
-        return True, every(asked)
+            queries.append(_bound_to_column(either([ask(run.eval, one) for one in each(operands)]), search.column))
+        return True, every(queries)
 
     @staticmethod
     def _ask(search: Search) -> Function:
         return term_class(search.term_class, search.type_oid).asks[search.function, search.place]
 
-    async def row_keys(self, question: TermQuery, run: Run) -> Keys:
+    async def row_keys(self, term_query: TermQuery, run: Run) -> Keys:
         """Return the keys of the candidate rows."""
-        if isinstance(question, Some):
-            if question.least == len(question.parts):
-                return await self._all(question.parts, run)
-            return await self._at_least(question.least, question.parts, run)
+        if isinstance(term_query, Some):
+            if term_query.least == len(term_query.parts):
+                return await self._all(term_query.parts, run)
+            return await self._at_least(term_query.least, term_query.parts, run)
         found: Keys = {}
-        scan = self.entries(question, run)
+        scan = self.entries(term_query, run)
         try:
             while (chunk := await scan.next(BATCH_ROWS)) is not None:
                 run.exec.keys_read += len(chunk)
@@ -89,8 +89,8 @@ class InvertedReader:
         needs_all = question.least == len(question.parts)
         count = most + 1 if needs_all else 0
         for part in question.parts:
-            own = await self.entries_up_to(part, run, most if needs_all else most - count)
-            count = min(count, own) if needs_all else count + own
+            part_count = await self.entries_up_to(part, run, most if needs_all else most - count)
+            count = min(count, part_count) if needs_all else count + part_count
             if (count <= most) is needs_all:
                 break
         return count
@@ -98,27 +98,27 @@ class InvertedReader:
     async def _all(self, parts: Sequence[TermQuery], run: Run) -> Keys:
         """Intersect the parts: first the single terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
-        rows = await self._rarest(terms, run) if terms else None
+        rows = await self._intersect_terms(terms, run) if terms else None
         for part in parts:
             if isinstance(part, Some) and (rows is None or len(rows) > FEW):
                 found = await self.row_keys(part, run)
                 rows = found if rows is None else {key: None for key in rows if key in found}
         return rows or {}
 
-    async def _rarest(self, terms: Sequence[TermQuery], run: Run) -> Keys:
+    async def _intersect_terms(self, terms: Sequence[TermQuery], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
         sources = [self.entries(term, run) for term in terms]
         rows: Keys | None = None
         try:
-            left = list(range(len(terms)))
-            while left:
-                for number in list(left):
+            unfinished = list(range(len(terms)))
+            while unfinished:
+                for number in list(unfinished):
                     chunk = await sources[number].next(BATCH_ROWS)
                     if chunk is not None:
                         run.exec.keys_read += len(chunk)
                         found[number].update({entry[1]: None for entry in chunk})
                         continue
-                    left.remove(number)
+                    unfinished.remove(number)
                     entries = found[number]
                     rows = entries if rows is None else {key: None for key in rows if key in entries}
                     if len(rows) <= FEW:
@@ -147,15 +147,15 @@ class InvertedReader:
         return self._space.spans_of_prefix((term.column,), term.text)
 
 
-async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
-    """Count the entries in the spans, stopping once there are more than `most`.
+async def count_up_to(spans: list[Bounds], run: Run, limit: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
+    """Count the entries in the spans, stopping once there are more than `limit`.
 
     The first entries are appended to `kept`, up to KEPT_MAX.
     """
     count = 0
     scan = run.reader.open_scan(spans, reverse=False)
     try:
-        while count <= most and (chunk := await scan.next(min(most + 1 - count, BATCH_ROWS))) is not None:
+        while count <= limit and (chunk := await scan.next(min(limit + 1 - count, BATCH_ROWS))) is not None:
             count += len(chunk)
             if kept is not None and count <= KEPT_MAX:
                 kept += chunk
@@ -164,10 +164,10 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
     return count
 
 
-def _numbered(question: TermQuery, column: int) -> TermQuery:
+def _bound_to_column(term_query: TermQuery, column: int) -> TermQuery:
     """Return the term query with all its terms bound to this column of the index."""
-    if isinstance(question, Term | Between):
-        return question._replace(column=column)
-    if isinstance(question, Some):
-        return Some(question.least, tuple(_numbered(part, column) for part in question.parts))
+    if isinstance(term_query, Term | Between):
+        return term_query._replace(column=column)
+    if isinstance(term_query, Some):
+        return Some(term_query.least, tuple(_bound_to_column(part, column) for part in term_query.parts))
     return None

@@ -16,15 +16,15 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.execute.context import LargeQueries, ManyRowsError, Run
 from shardforge.sql.plan import costs, nodes
 
-LOOK_ROWS: Final = 1000
+READY_POLL_ROWS: Final = 1000
 """While its tables are being copied, a query checks whether they are ready each time it reads this many rows."""
 SURE_FACTOR: Final = 4
 """If a plan's estimate exceeds this multiple of the columnar cost, it switches after half as many rows."""
 SHORT_FACTOR: Final = 3
 """The row threshold is multiplied by this if a LIMIT is expected to make the plan cheaper than columnar."""
-KNOWN_MAX: Final = 16
+REMEMBERED_PARAMS_MAX: Final = 16
 """The maximum number of remembered parameter sets for which a query was large."""
-KNOWN_RUNS: Final = 20
+REMEMBERED_RUNS: Final = 20
 """A remembered parameter set skips the row executor this many times. Then it is tested again, as data may change."""
 
 
@@ -34,7 +34,7 @@ class LargeQuery:
     def __init__(self, query: tree.Query, root: nodes.Node) -> None:
         self.query = query
         self.root = root
-        self._known: dict[int, int] = {}
+        self._large_params: dict[int, int] = {}
         """For each parameter set (by hash) that made the query large, the runs left that skip the row executor."""
 
     @cached_property
@@ -48,19 +48,19 @@ class LargeQuery:
 
     def was_large(self, run: Run) -> bool:
         """Whether the query recently switched to the columnar copy with these parameters."""
-        return bool(self._known) and _hash(run) in self._known
+        return bool(self._large_params) and _hash(run) in self._large_params
 
-    def goes_at_once(self, run: Run, large: LargeQueries) -> bool:
+    def starts_columnar(self, run: Run, large: LargeQueries) -> bool:
         """Whether to use the columnar copy immediately. If not, the run raises ManyRowsError when it should switch."""
-        runs = self._known.pop(_hash(run), 0) if self._known else 0
+        runs = self._large_params.pop(_hash(run), 0) if self._large_params else 0
         if runs and large.takes(self.query, run) and large.is_ready(run):
-            self._known[_hash(run)] = runs - 1
+            self._large_params[_hash(run)] = runs - 1
             return True
-        run.has_seen = self._has_seen
+        run.has_seen = self._on_row_threshold
         run.seen_max = large.rows_min // 2
         return False
 
-    def _has_seen(self, run: Run) -> None:
+    def _on_row_threshold(self, run: Run) -> None:
         large = run.exec.large
         assert large is not None, "it has set the limit"
         rows_max = self.rows_max(large)
@@ -68,10 +68,10 @@ class LargeQuery:
             run.seen_max = rows_max
         elif large.takes(self.query, run):
             if large.is_ready(run) or self.patience(run, large):
-                known = {**self._known, _hash(run): KNOWN_RUNS}
-                self._known = dict(list(known.items())[-KNOWN_MAX:])
+                known = {**self._large_params, _hash(run): REMEMBERED_RUNS}
+                self._large_params = dict(list(known.items())[-REMEMBERED_PARAMS_MAX:])
                 raise ManyRowsError
-            run.seen_max = run.seen + LOOK_ROWS
+            run.seen_max = run.seen + READY_POLL_ROWS
 
     def patience(self, run: Run, large: LargeQueries) -> float:
         """Return the seconds that the query should wait for tables that are not yet in the columnar copy."""

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.large_objects import PAGE, LargeObject, LargeObjectT
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 
-PORTION: Final = 128
+BATCH_PAGES: Final = 128
 """The number of pages that are read or written in one batch."""
 _PAGENO_MAX: Final = 2**31 - 1
 
@@ -81,8 +81,8 @@ class LargeObjectStore:
         for start, end in self._pages.primary.spans((oid,), low, high):
             async with aclosing(transaction.scan(start, end)) as chunks:
                 async for chunk in chunks:
-                    for begin in range(0, len(chunk), PORTION):
-                        rows = [(key, decode(value)) for key, value in chunk[begin : begin + PORTION]]
+                    for begin in range(0, len(chunk), BATCH_PAGES):
+                        rows = [(key, decode(value)) for key, value in chunk[begin : begin + BATCH_PAGES]]
                         yield [(key, row[1], row[2]) for key, row in rows]
                         await yield_now()
 
@@ -102,19 +102,19 @@ class LargeObjectStore:
             return b""
         end = offset + length
         pieces: list[bytes] = []
-        place = offset
+        position = offset
         async with aclosing(self._scan(transaction, oid, offset // PAGE, (end - 1) // PAGE)) as portions:
             async for portion in portions:
                 for _, number, data in portion:
                     start = number * PAGE
-                    if start > place:
-                        pieces.append(bytes(start - place))
-                        place = start
-                    piece = data[place - start : end - start]
+                    if start > position:
+                        pieces.append(bytes(start - position))
+                        position = start
+                    piece = data[position - start : end - start]
                     pieces.append(piece)
-                    place += len(piece)
-        if place < end:  # a page other than the last can be short, and reads as if padded with zeros
-            pieces.append(bytes(max(min(end, await self.size(transaction, oid)) - place, 0)))
+                    position += len(piece)
+        if position < end:  # a page other than the last can be short, and reads as if padded with zeros
+            pieces.append(bytes(max(min(end, await self.size(transaction, oid)) - position, 0)))
         return sliced.joined(pieces)
 
     async def write(self, transaction: Transaction, oid: int, offset: int, data: bytes) -> None:
@@ -122,11 +122,11 @@ class LargeObjectStore:
         if not data:
             return
         end = offset + len(data)
-        for first in range(offset // PAGE, -(-end // PAGE), PORTION):
+        for first in range(offset // PAGE, -(-end // PAGE), BATCH_PAGES):
             # The garbage collector learns of an overwritten page only through its lock, so existing pages are locked
             # too. If the first page of this batch is new, the fully written pages skip the lock.
             replaces = end - first * PAGE >= PAGE and bool(await self._newest(transaction, oid, first))
-            for number in range(first, min(first + PORTION, -(-end // PAGE))):
+            for number in range(first, min(first + BATCH_PAGES, -(-end // PAGE))):
                 start = number * PAGE
                 piece = data[max(start - offset, 0) : start + PAGE - offset]
                 if replaces or len(piece) < PAGE:
@@ -149,10 +149,10 @@ class LargeObjectStore:
 
     async def truncate(self, transaction: Transaction, oid: int, length: int) -> None:
         """Truncate a locked object to `length`, or extend it with zeros."""
-        number, rest = divmod(length, PAGE)
-        last = (await self._newest(transaction, oid, number))[:rest]
+        number, remainder = divmod(length, PAGE)
+        last = (await self._newest(transaction, oid, number))[:remainder]
         await self._remove(transaction, oid, number + 1)
-        self._put_page(transaction, oid, number, last.ljust(rest, b"\0"))
+        self._put_page(transaction, oid, number, last.ljust(remainder, b"\0"))
 
     async def remove(self, transaction: Transaction, oid: int) -> None:
         """Remove a locked object."""

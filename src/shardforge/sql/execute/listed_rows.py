@@ -26,13 +26,13 @@ def listed_rows(listed: tree.ListedRows) -> Callable[[Any, Any], list[Any]]:
     steps = [_step(form, indirect=indirect) for form, indirect in zip(each(listed.forms), listed.indirect, strict=True)]
 
     def rows(row: Any, ctx: Any) -> list[Any]:
-        made: list[Any] = Pile()
-        for forms, given in cells(row, ctx).blocks:
-            pairs = zip(map(steps.__getitem__, forms), given, strict=True)
-            values = [value if step is None else step((value,), ctx) for step, value in pairs]
-            made += values if width == 1 else zip(*[iter(values)] * width, strict=True)
+        result: list[Any] = Pile()
+        for forms, cell_values in cells(row, ctx).blocks:
+            pairs = zip(map(steps.__getitem__, forms), cell_values, strict=True)
+            values = [value if convert is None else convert((value,), ctx) for convert, value in pairs]
+            result += values if width == 1 else zip(*[iter(values)] * width, strict=True)
             yield_point()
-        return made
+        return result
 
     return rows
 

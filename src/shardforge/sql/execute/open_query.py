@@ -30,9 +30,9 @@ async def _in_view(context: ExecContext, plan: Node, batches: Batches) -> Batche
     transaction = context.transaction
     assert transaction is not None, "a statement runs in a transaction"
     await transaction.read_timestamp()
-    with ExitStack() as held:
-        view = held.enter_context(closing(CursorView(transaction)))
-        held.enter_context(Running(context, plan))
+    with ExitStack() as stack:
+        view = stack.enter_context(closing(CursorView(transaction)))
+        stack.enter_context(Running(context, plan))
         try:
             batch: list[Row] | None = []  # the first batch is empty, and only signals that the query is open
             while batch is not None:

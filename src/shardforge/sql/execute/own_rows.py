@@ -35,9 +35,9 @@ class OwnLast(Staged):
         self._own: Pairs = []
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
-        chunk, places = await self._source.next(goal), self._places
+        chunk, write_order = await self._source.next(goal), self._places
         if chunk is None:
             self.ended = True
-            return chunks(sorted(self._own, key=lambda pair: places[pair[0]]))
-        self._own += [pair for pair in chunk if pair[0] in places]
-        return one_batch([pair for pair in chunk if pair[0] not in places])
+            return chunks(sorted(self._own, key=lambda pair: write_order[pair[0]]))
+        self._own += [pair for pair in chunk if pair[0] in write_order]
+        return one_batch([pair for pair in chunk if pair[0] not in write_order])

@@ -27,7 +27,7 @@ from shardforge.txn.remote_filter import filter_of_owner
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
 """The approximate total number of entries that are buffered while spans are merged."""
-_SIEVED_MIN: Final = 8
+_RANGE_FILTER_MIN: Final = 8
 """With fewer row keys than this, fetching them all is faster than filtering them by primary key range (`_to_fetch`)."""
 
 
@@ -80,25 +80,25 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
     return found
 
 
-async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs | None = None) -> int:
-    """Count the entries that an access path selects, stopping once there are more than `most`.
+async def entries_up_to(reader: AccessReader, run: Run, limit: int, kept: Pairs | None = None) -> int:
+    """Count the entries that an access path selects, stopping once there are more than `limit`.
 
     The first entries are appended to `kept` if they are small and are counted in the order that a scan would use.
     """
     count = 0
     if reader.arms:
         for arm in reader.arms_for((), run):
-            count += await entries_up_to(arm, run, most - count)
-            if count > most:
+            count += await entries_up_to(arm, run, limit - count)
+            if count > limit:
                 break
     elif reader.inverted is not None:
-        possible, question = reader.inverted.question((), run)
-        count = await reader.inverted.entries_up_to(question, run, most) if possible else 0
+        possible, term_query = reader.inverted.question((), run)
+        count = await reader.inverted.entries_up_to(term_query, run, limit) if possible else 0
     elif reader.access.point:
         count = len(reader.keys((), run))
     else:
         keeps = not (reader.primary or reader.access.merged or reader.access.reverse)
-        count = await count_up_to(reader.spans((), run), run, most, kept if keeps else None)
+        count = await count_up_to(reader.spans((), run), run, limit, kept if keeps else None)
     return count
 
 
@@ -188,14 +188,14 @@ class Merged(Cursor):
         self._reverse = reverse
         self._remote_filter = remote_filter
         self._pace = Pace()
-        self._rests: list[Bounds | None] = list(spans)
+        self._remainders: list[Bounds | None] = list(spans)
         """The unread remainder of each span."""
         self._waiting: list[Pairs] = [[] for _ in spans]
         """The buffered pairs of each span, in reverse order, so that the next one is last."""
         self._drained = list(range(len(spans)))
         """The spans whose buffers must be refilled before the next pair can be chosen."""
         self._heap: list[tuple[bytes, int]] = []
-        self._most = 0
+        self._per_span_limit = 0
 
     async def next(self, goal: int) -> list[Row] | None:
         size, heap = self._pace.size(goal), self._heap
@@ -207,26 +207,26 @@ class Merged(Cursor):
             if not heap:
                 break
             number = heap[0][1]
-            waiting = self._waiting[number]
-            merged.append(waiting.pop())
-            if waiting:
-                heapq.heapreplace(heap, (self._place(waiting[-1][0]), number))
+            buffer = self._waiting[number]
+            merged.append(buffer.pop())
+            if buffer:
+                heapq.heapreplace(heap, (self._place(buffer[-1][0]), number))
             else:
                 heapq.heappop(heap)
-                if self._rests[number] is not None:
+                if self._remainders[number] is not None:
                     self._drained.append(number)
         return merged or None
 
     async def _read(self, size: int) -> None:
-        count = len(self._rests)
-        self._most = max(min(max(size // count + 1, 2 * self._most), MERGED_MAX // count), 1)
+        count = len(self._remainders)
+        self._per_span_limit = max(min(max(size // count + 1, 2 * self._per_span_limit), MERGED_MAX // count), 1)
         numbers, self._drained = self._drained, []
-        spans = [rest for rest in [self._rests[number] for number in numbers] if rest is not None]
+        spans = [rest for rest in [self._remainders[number] for number in numbers] if rest is not None]
         heads = await self._run.reader.spans_many(
-            spans, self._most, reverse=self._reverse, remote_filter=self._remote_filter
+            spans, self._per_span_limit, reverse=self._reverse, remote_filter=self._remote_filter
         )
         for number, head in zip(numbers, heads, strict=True):
-            self._rests[number] = head.rest
+            self._remainders[number] = head.rest
             if head.pairs:
                 self._waiting[number] = head.pairs[::-1]
                 heapq.heappush(self._heap, (self._place(head.pairs[0][0]), number))
@@ -244,15 +244,15 @@ class Merged(Cursor):
 def _to_fetch(reader: AccessReader, found: Collection[bytes], run: Run, row: Any) -> list[bytes]:
     """Sort the row keys that an access path has collected, and drop those outside its primary index spans."""
     keys: list[bytes] = list(in_order(found))
-    if reader.within is None or len(keys) < _SIEVED_MIN:
+    if reader.within is None or len(keys) < _RANGE_FILTER_MIN:
         return keys
-    kept: list[bytes] = []
-    done = 0
+    in_range: list[bytes] = []
+    end_index = 0
     for start, end in sorted(reader.within.spans(row, run)):
-        first = bisect_left(keys, start, done)
-        done = bisect_left(keys, end, first)
-        kept += keys[first:done]
-    return kept
+        first = bisect_left(keys, start, end_index)
+        end_index = bisect_left(keys, end, first)
+        in_range += keys[first:end_index]
+    return in_range
 
 
 class _Searched(Cursor):
@@ -264,8 +264,8 @@ class _Searched(Cursor):
         self._inverted = inverted
         self._run = run
         self._row = row
-        self._possible, self._question = inverted.question(row, run)
-        self._owns = inverted.rows.owner() if self._question is None else None
+        self._possible, self._term_query = inverted.question(row, run)
+        self._owns = inverted.rows.owner() if self._term_query is None else None
         self._source: Cursor | None = None
 
     async def next(self, goal: int) -> list[Row] | None:
@@ -273,10 +273,10 @@ class _Searched(Cursor):
             return None
         source, owns, run = self._source, self._owns, self._run
         if source is None:
-            if self._question is None:
+            if self._term_query is None:
                 source = Spans(run, self._inverted.rows.whole(), False, filter_of_owner(self._inverted.rows))
             else:
-                keys = await self._inverted.row_keys(self._question, run)
+                keys = await self._inverted.row_keys(self._term_query, run)
                 source = Points(run, _to_fetch(self._reader, keys, run, self._row))
             self._source = source
         while (found := await source.next(goal)) is not None:
@@ -317,11 +317,11 @@ class _United(Cursor):
         if arm.primary and arm.access.point:
             keys.update(dict.fromkeys(arm.keys(self._row, self._run)))
             return roomy(keys)
-        place = 0 if arm.primary or arm.inverted is not None else 1  # the position of the row key in a pair
+        key_position = 0 if arm.primary or arm.inverted is not None else 1  # the position of the row key in a pair
         source = pairs(arm, self._run, self._row, fetches=False)
         try:
             while (found := await source.next(ALL_ROWS)) is not None:
-                keys.update({pair[place]: None for pair in found})
+                keys.update({pair[key_position]: None for pair in found})
                 keys = roomy(keys)
         finally:
             source.close()

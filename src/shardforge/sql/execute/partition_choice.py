@@ -6,7 +6,7 @@ UPDATE or DELETE needs those that it reads, and those that rows can move to.
 
 Invariant: a value that is unknown before the statement runs excludes no partition, so the chosen set is never too
 small. The one exception is an INSERT, which can omit the partitions of unknown rows and open them at run time
-(`_may_reach`).
+(`_can_defer_partitions`).
 
 Source: PostgreSQL 15, src/backend/partitioning/partprune.c (initial pruning).
 """
@@ -32,7 +32,7 @@ from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.logical import substitute
-from shardforge.sql.plan.partition_scans import Chosen, Reading, spread_scans
+from shardforge.sql.plan.partition_scans import Chosen, Reading, unexpanded_scans
 from shardforge.sql.plan.paths.partitions import key_terms, listed
 from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.types import oids
@@ -53,7 +53,7 @@ class _Value:
 
     def __init__(self, expression: Expression) -> None:
         parts = list(walk.nodes(expression))
-        is_early = not may_wait(expression) and all(map(_is_early, parts))
+        is_early = not may_wait(expression) and all(map(_can_evaluate_early, parts))
         self._function = compile_expression(expression, {}) if is_early else None
         self._has_parameters = any(type(part) is tree.Param for part in parts)
         self._reads_settings = any(map(_may_read_settings, parts))
@@ -70,7 +70,7 @@ class _Value:
             return _UNKNOWN
 
 
-def _is_early(part: object) -> bool:
+def _can_evaluate_early(part: object) -> bool:
     if isinstance(part, tree.Call) and part.volatile != "i":
         return not part.retset and (part.type in _TIMES or part.name == "current_setting")
     return not isinstance(part, _OF_A_RUN)
@@ -100,10 +100,10 @@ class _Conditions:
 
     def select(self, values: _Values, known: PartitionMap, names: Names) -> Iterable[int]:
         """Return the partitions at one level that can contain matching rows."""
-        found = [(test, value) for test, own in self._of(known, names) if (value := values(own)) is not _UNKNOWN]
+        found = [(test, value) for test, own in self._tests_for(known, names) if (value := values(own)) is not _UNKNOWN]
         return known.holders([test for test, _ in found], [listed(test, value) for test, value in found])
 
-    def _of(self, known: PartitionMap, names: Names) -> list[tuple[Test, _Value]]:
+    def _tests_for(self, known: PartitionMap, names: Names) -> list[tuple[Test, _Value]]:
         key = names, *known.orders, *known.sort_keys
         tests = self._tests.get(key)
         if tests is None:
@@ -139,11 +139,11 @@ class _NewRow:
         return () if found is None else (found,)
 
 
-def _all(known: PartitionMap, names: Names) -> Iterable[int]:
-    return known.names
+def _all(level_map: PartitionMap, names: Names) -> Iterable[int]:
+    return level_map.names
 
 
-def _none(known: PartitionMap, names: Names) -> Iterable[int]:
+def _none(level_map: PartitionMap, names: Names) -> Iterable[int]:
     return ()
 
 
@@ -159,9 +159,9 @@ class PartitionChoice:
     def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
         """`bound` is the statement, with its scans numbered. `readings` lists where its plan reads each scan."""
         parts = list(walk.nodes(bound))
-        self._is_steady = not any(map(_may_change_settings, parts))
+        self._settings_are_stable = not any(map(_may_change_settings, parts))
         self._read = [part.table for part in parts if type(part) is tree.Scan]
-        self._scanned = {scan.spread: scan.table for scan in spread_scans(parts)}
+        self._scanned = {scan.spread: scan.table for scan in unexpanded_scans(parts)}
         self._conditions = [_Conditions(reading) for reading in readings]
         self._changes = [
             (change, [_NewRow(columns) for columns in _new_rows(change)]) for change in changes_of_partitioned(parts)
@@ -173,7 +173,7 @@ class PartitionChoice:
 
     def choose(self, catalog: CatalogSnapshot, given: Parameters, *, has_parameters: bool) -> Chosen:
         """Choose the partitions of one execution. Without `has_parameters`, the choice is valid for any parameters."""
-        values = partial(_Value.of, given=given, has_parameters=has_parameters, is_steady=self._is_steady)
+        values = partial(_Value.of, given=given, has_parameters=has_parameters, is_steady=self._settings_are_stable)
         read: dict[int, Found] = {}
         for conditions in self._conditions:
             number = conditions.number
@@ -193,20 +193,20 @@ class PartitionChoice:
                 _add_moves(catalog, table, rows[0], values, found)
             elif isinstance(change, tree.Insert):
                 has_actions = any_has_own_actions(catalog, table)
-                unknown = _none if not has_actions and self._may_reach(catalog, change) else _all
+                unknown = _none if not has_actions and self._can_defer_partitions(catalog, change) else _all
                 own = partial(values, is_steady=False) if has_actions else values  # a trigger may change a setting
                 for row in each(rows):
                     _descend(catalog, table, partial(row.select, own, unknown), found)
         return Chosen(_frozen(read), _frozen(changed))
 
-    def _may_reach(self, catalog: CatalogSnapshot, insert: tree.Insert) -> bool:
+    def _can_defer_partitions(self, catalog: CatalogSnapshot, insert: tree.Insert) -> bool:
         """Whether an INSERT can defer planning and locking a partition until it has a row for it.
 
         The statement must not read the same partition tree, or run user code that could. Replica identities are checked
         at planning time.
         """
         updates = insert.conflict is not None and insert.conflict.assignments is not None
-        if not self._is_steady or (updates and publications(catalog)):
+        if not self._settings_are_stable or (updates and publications(catalog)):
             return False
         return root_of(catalog, insert.table) not in [root_of(catalog, table) for table in self._read]
 

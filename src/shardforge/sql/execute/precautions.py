@@ -23,7 +23,7 @@ from shardforge.sql.plan.lazy import LazyColumn
 
 _UNDONE: Final = effects.CHANGES & ~(effects.LOCK | effects.NOTICE)
 """The side effects that a retry must undo with a savepoint. Advisory locks are released without one."""
-_OF_TRIGGERS: Final = effects.CUSTOM_SETTING | effects.SEQUENCE
+_TRIGGER_EFFECTS: Final = effects.CUSTOM_SETTING | effects.SEQUENCE
 """The side effects of a BEFORE trigger that otherwise effect-free calls can observe."""
 _OPERATIONS: Final = {nodes.Insert: INSERT, nodes.Update: UPDATE, nodes.Delete: DELETE}
 
@@ -59,20 +59,20 @@ class Precautions(NamedTuple):
 
 def precautions_for(root: nodes.Node) -> Precautions:
     """Return the precautions that the plan requires."""
-    found = nodes.all_below(root)
-    in_with = any(cte.modifies for node in found if isinstance(node, nodes.With) for cte in node.ctes)
-    lockers = [node for node in found if isinstance(node, nodes.LockRows)]
-    changes = [node for node in found if isinstance(node, nodes.Modification)]
+    plan_nodes = nodes.all_below(root)
+    in_with = any(cte.modifies for node in plan_nodes if isinstance(node, nodes.With) for cte in node.ctes)
+    lockers = [node for node in plan_nodes if isinstance(node, nodes.LockRows)]
+    changes = [node for node in plan_nodes if isinstance(node, nodes.Modification)]
     locks, all_effects = bool(lockers), summary(root)
     for change in changes:
         all_effects |= change.change.effects()
-    singly = _shows_order(found, changes, all_effects)
+    singly = _order_is_observable(plan_nodes, changes, all_effects)
     if in_with:
         hides_own_writes = needs_savepoint = True
     elif isinstance(root, nodes.Merge):
         hides_own_writes, needs_savepoint = True, locks or singly or bool(summary(root.merged) & _UNDONE)
     elif isinstance(root, nodes.Modification):
-        hides_own_writes, needs_savepoint = _of_change(root, locks=locks, singly=singly)
+        hides_own_writes, needs_savepoint = _modification_precautions(root, locks=locks, singly=singly)
     else:
         hides_own_writes, needs_savepoint = False, locks and bool(all_effects & _UNDONE)
     updates = [node for node in changes if isinstance(node, nodes.Update) and _may_change_keys(node)]
@@ -83,11 +83,11 @@ def precautions_for(root: nodes.Node) -> Precautions:
     reads_snapshot = bool(changes and all_effects & effects.SNAPSHOT)
     return Precautions(
         changes_in_with=in_with,
-        keeps_with=in_with or (root_changes and any(isinstance(node, nodes.With) for node in found)),
+        keeps_with=in_with or (root_changes and any(isinstance(node, nodes.With) for node in plan_nodes)),
         collects=locks or in_with,
         hides_own_writes=hides_own_writes or reads_snapshot,
         needs_savepoint=needs_savepoint,
-        stops=any(isinstance(node, nodes.Limit | nodes.Apply | nodes.NestedLoop) for node in found),
+        stops=any(isinstance(node, nodes.Limit | nodes.Apply | nodes.NestedLoop) for node in plan_nodes),
         skips=any(node.policy == "skip" for node in lockers),
         resumes=len(lockers) == 1 and not in_with and _below_outputs(root) is lockers[0],
         changes_keys=bool(updates),
@@ -97,13 +97,13 @@ def precautions_for(root: nodes.Node) -> Precautions:
     )
 
 
-def _shows_order(plan: list[nodes.Node], changes: list[nodes.Modification], found: Effects) -> bool:
+def _order_is_observable(plan: list[nodes.Node], changes: list[nodes.Modification], found: Effects) -> bool:
     """Whether batching is observable: running one step for several rows before the next step could change results."""
-    if changes and found & effects.BESIDE_WRITES:
+    if changes and found & effects.FORCES_ROW_BY_ROW:
         return True
     made = found & effects.CHANGES
     if any(has_before(node.change.table, _OPERATIONS[type(node)]) for node in changes):
-        made |= _OF_TRIGGERS
+        made |= _TRIGGER_EFFECTS
     return bool(made & effects.seen_by(found)) or (bool(found & effects.CHANGES) and effects.conflict(_stages(plan)))
 
 
@@ -123,9 +123,9 @@ def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
             steps += (node.change.checks, node.change.domains), node.statement.returning_expressions
         for step in steps:
             parts = list(walk.nodes(step))
-            own = Counter(map(id, parts))
-            own.subtract(map(id, walk.nodes(nodes.children(node)) if step is node else ()))
-            yield [part for part in parts if own[id(part)] > 0]
+            counts = Counter(map(id, parts))
+            counts.subtract(map(id, walk.nodes(nodes.children(node)) if step is node else ()))
+            yield [part for part in parts if counts[id(part)] > 0]
 
 
 def _may_change_keys(update: nodes.Update) -> bool:
@@ -146,21 +146,21 @@ def _below_outputs(node: nodes.Node) -> nodes.Node:
     return node
 
 
-def _of_change(change: nodes.Modification, *, locks: bool, singly: bool) -> tuple[bool, bool]:
+def _modification_precautions(change: nodes.Modification, *, locks: bool, singly: bool) -> tuple[bool, bool]:
     """Return (hides_own_writes, needs_savepoint). `locks` is true if the source has a locking clause."""
-    late = [change.returning]
+    late_plans = [change.returning]
     if not isinstance(change, nodes.Delete):
-        late += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
+        late_plans += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
     if isinstance(change, nodes.Insert):
-        late += [values.plan for values in (change.where, change.assigned) if values is not None]
-        late += [tests.values.plan for tests in (change.visible, change.met, change.updated) if tests is not None]
+        late_plans += [values.plan for values in (change.where, change.assigned) if values is not None]
+        late_plans += [tests.values.plan for tests in (change.visible, change.met, change.updated) if tests is not None]
         needs_savepoint = locks and (singly or bool(summary(change.source) & _UNDONE))
     else:
         # Functions in the condition run before rows are locked, and a lazy source is read after rows are written.
         needs_savepoint = bool(summary(change.source) & _UNDONE) or (
             singly and (is_lazy(change.source) or (locks and change.change.table.is_view))
         )
-    subqueries = [node for plan in late if plan is not None for node in nodes.all_below(plan)]
+    subqueries = [node for plan in late_plans if plan is not None for node in nodes.all_below(plan)]
     lazy = isinstance(change, nodes.Update) and walk.has(change.statement.assignments, LazyColumn)
     hides_own_writes = (
         singly

@@ -31,35 +31,35 @@ class ReadAhead:
     def __init__(self, scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> None:
         self.access = scan.access
         self._scan = scan
-        self._given = given
+        self._outer_offsets = given
         self._rows: list[Row] = []
         self._start = 0
         self._found: list[Cursor | None] = []
         """The prefetched pairs for `_rows`, starting at `_start`. None means that the scan must do its own read."""
         self._ready: Cursor | None = None
-        self._moment: int | None = None
+        self._settings_version: int | None = None
 
     async def prepare(self, rows: list[Row], at: int, run: Run) -> None:
         """Prefetch for `rows[at]` and the rows after it.
 
         This overwrites `run.outer`, so the caller sets it afterwards.
         """
-        if run.singly and self._has_outlasted_settings(run):
+        if run.singly and self._settings_changed(run):
             self._rows, self._found = [], []
         elif rows is not self._rows or at >= self._start + len(self._found):
             self._rows, self._start, self._found = rows, at, []
-            most = min(self.access.first_goal, max(SHARE_MIN, BATCH_ROWS // (len(rows) - at)))
-            if most and at + 1 < len(rows):
-                some = rows[at : at + BATCH_ROWS // most]
-                self._found = await (self._points(some, run) if self.access.single else self._spans(some, most, run))
+            limit = min(self.access.first_goal, max(SHARE_MIN, BATCH_ROWS // (len(rows) - at)))
+            if limit and at + 1 < len(rows):
+                some = rows[at : at + BATCH_ROWS // limit]
+                self._found = await (self._points(some, run) if self.access.single else self._spans(some, limit, run))
         self._ready = self._found[at - self._start] if self._found else None
         run.ahead = self
 
-    def _has_outlasted_settings(self, run: Run) -> bool:
+    def _settings_changed(self, run: Run) -> bool:
         """Whether the statement has changed a setting since the first row, which can invalidate precomputed keys."""
-        if self._moment is None:
-            self._moment = run.moment()
-        return self._moment != run.moment()
+        if self._settings_version is None:
+            self._settings_version = run.moment()
+        return self._settings_version != run.moment()
 
     def take(self, goal: int) -> Cursor | None:
         """Return the scan's pairs for the current outer row, if they were prefetched."""
@@ -68,7 +68,7 @@ class ReadAhead:
 
     def _enter(self, row: Row, run: Run) -> None:
         yield_point()
-        for column, offset in self._given:
+        for column, offset in self._outer_offsets:
             run.outer[column] = row[offset]
 
     async def _points(self, rows: list[Row], run: Run) -> list[Cursor | None]:
@@ -89,24 +89,24 @@ class ReadAhead:
                 groups.append([] if value is None else [(key, value)])
         return await self._cursors(groups, [None] * len(groups), run)
 
-    async def _spans(self, rows: list[Row], most: int, run: Run) -> list[Cursor | None]:
-        places: list[int] = []
+    async def _spans(self, rows: list[Row], limit: int, run: Run) -> list[Cursor | None]:
+        row_indexes: list[int] = []
         spans: list[Bounds] = []
-        for place, row in enumerate(rows):
+        for row_index, row in enumerate(rows):
             self._enter(row, run)
             try:
-                own = self.access.spans((), run)
+                row_spans = self.access.spans((), run)
             except QueryError:  # the scan itself raises the error if it reaches this row
                 continue
-            if len(own) == 1:
-                places.append(place)
-                spans += own
+            if len(row_spans) == 1:
+                row_indexes.append(row_index)
+                spans += row_spans
         groups: list[Pairs | None] = [None] * len(rows)
-        rests: list[Bounds | None] = [None] * len(rows)
-        heads = await run.reader.spans_many(spans, most, reverse=self.access.access.reverse)
-        for place, head in zip(places, heads, strict=True):
-            groups[place], rests[place] = head.pairs, head.rest
-        return await self._cursors(groups, rests, run)
+        remainders: list[Bounds | None] = [None] * len(rows)
+        heads = await run.reader.spans_many(spans, limit, reverse=self.access.access.reverse)
+        for row_index, head in zip(row_indexes, heads, strict=True):
+            groups[row_index], remainders[row_index] = head.pairs, head.rest
+        return await self._cursors(groups, remainders, run)
 
     async def _cursors(self, groups: list[Pairs | None], rests: list[Bounds | None], run: Run) -> list[Cursor | None]:
         """Return a cursor for each group of entries and the rest of its span. Unstarted cursors hold no resources."""
@@ -119,12 +119,12 @@ class ReadAhead:
         counts = run.exec.usage.of(access.used)
         cursors: list[Cursor | None] = []
         at = 0
-        for group, rest in zip(groups, rests, strict=True):
+        for group, remainder in zip(groups, rests, strict=True):
             if group is None:
                 cursors.append(None)
                 continue
             counts.scans += 1
-            more = None if rest is None else Fetched(access, Spans(run, [rest], reverse), run, fetches)
+            more = None if remainder is None else Fetched(access, Spans(run, [remainder], reverse), run, fetches)
             cursors.append(Listed(found[at : at + len(group)], more))
             at += len(group)
         return cursors

@@ -21,9 +21,9 @@ from shardforge.telemetry.counters import COMPILED
 ROW_KEY: Final = 0
 """The pseudo column number of a row's key."""
 TABLE_OID: Final = -6
-_FACTS: Final = (CTID_COLUMN, DATED_CTID_COLUMN, XMIN, -3, -4, -5)
+_SYSTEM_COLUMNS: Final = (CTID_COLUMN, DATED_CTID_COLUMN, XMIN, -3, -4, -5)
 """ctid in both forms, xmin, cmin, xmax, cmax."""
-_SPECIAL: Final = (ROW_KEY, STORED_ROW, TABLE_OID, *_FACTS)
+_SPECIAL: Final = (ROW_KEY, STORED_ROW, TABLE_OID, *_SYSTEM_COLUMNS)
 _FIELDS: Final = {ROW_KEY: KEY, STORED_ROW: ROW}
 _CARRIED_BYTES: Final = 8192
 """A stored row larger than this is trimmed to the needed columns before it is carried through the plan."""
@@ -46,12 +46,12 @@ class RowReader:
         self.decode = codec.decoder([position[attnum] for attnum in stored])
         self._plain = not special
         self._ctid = ctid_function(table) if any(attnum in CTID_COLUMNS for attnum in special) else None
-        self._of_versions = VERSION_COLUMNS.intersection(special)
-        self.reads_versions = bool(self._of_versions)
+        self._version_columns = VERSION_COLUMNS.intersection(special)
+        self.reads_versions = bool(self._version_columns)
         self._key_last = special == [ROW_KEY] and attnums[-1] == ROW_KEY
         self._table = table
-        places = {attnum: offset for offset, attnum in enumerate([*stored, *_SPECIAL])}
-        self._pick = picker([places[attnum] for attnum in attnums])
+        offsets = {attnum: offset for offset, attnum in enumerate([*stored, *_SPECIAL])}
+        self._pick = picker([offsets[attnum] for attnum in attnums])
         self._trim: Callable[[bytes], bytes] | None = None
         if carried and not covers(table, carried):
             self._trim = Trimmer(codec, [position[attnum] for attnum in carried]).trimmed
@@ -63,11 +63,11 @@ class RowReader:
         numbers = ctx.eval.session.numbers
         xmins: list[int] = [0] * len(pairs)
         timestamps: list[int | None] = [None] * len(pairs)
-        if XMIN in self._of_versions:
+        if XMIN in self._version_columns:
             xmins = numbers.xmins(self._table, pairs, are_locked=are_locked)
-        if DATED_CTID_COLUMN in self._of_versions:
+        if DATED_CTID_COLUMN in self._version_columns:
             timestamps = numbers.timestamps(self._table, pairs, are_locked=are_locked)
-        return [self._with_facts(pair[0], pair[1], xmins[at], timestamps[at]) for at, pair in enumerate(pairs)]
+        return [self._with_system_columns(pair[0], pair[1], xmins[at], timestamps[at]) for at, pair in enumerate(pairs)]
 
     def rows(self, pairs: Pairs) -> list[Row]:
         """Decode pairs into rows. Not valid if `reads_versions` is set."""
@@ -89,8 +89,8 @@ class RowReader:
         if self._key_last:
             return (*self.decode(value), key)
         assert not self.reads_versions, "only `read` reads versions"
-        return self._with_facts(key, value, 0, None)
+        return self._with_system_columns(key, value, 0, None)
 
-    def _with_facts(self, key: bytes, value: bytes, xmin: int, timestamp: int | None) -> Row:
+    def _with_system_columns(self, key: bytes, value: bytes, xmin: int, timestamp: int | None) -> Row:
         ctid = None if self._ctid is None else self._ctid(key, value, timestamp)
         return tuple(self._pick((*self.decode(value), key, value, self._table.id, ctid, ctid, xmin, 0, 0, 0)))

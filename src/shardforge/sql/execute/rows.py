@@ -86,8 +86,8 @@ def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
 
 def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
     """Whether the predicate is constant for all rows, because it uses only subqueries that do not depend on them."""
-    is_steady = not walk.is_volatile(part) and not has_effects(part)
-    return is_steady and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
+    is_pure = not walk.is_volatile(part) and not has_effects(part)
+    return is_pure and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
 
 
 def constant_test(condition: Expression | None, layout: Layout, *, with_subqueries: bool = False) -> Function | None:
@@ -138,7 +138,7 @@ def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunct
         return lambda rows, ctx: list(map(pick, rows))
     rest = [offset for offset in offsets[1:] if offset is not None]
     if rest and len(rest) == len(offsets) - 1 and isinstance(outputs[0], tree.Const):  # packed rows have this shape
-        return _behind_constant(outputs[0].value, rest)
+        return _prefixed_with_constant(outputs[0].value, rest)
     if len(offsets) == 1:
         values = values_function(outputs[0], layout)
         return lambda rows, ctx: list(zip(values(rows, ctx), strict=True))
@@ -151,7 +151,7 @@ def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunct
     ]
 
 
-def _behind_constant(constant: Any, offsets: list[int]) -> RowsFunction:
+def _prefixed_with_constant(constant: Any, offsets: list[int]) -> RowsFunction:
     last, pick = (constant,), itemgetter(-1, *offsets)
     return lambda rows, ctx: [pick(row + last) for row in rows]
 
@@ -172,7 +172,7 @@ def is_narrow(oid: int) -> bool:
     return oid == oids.NUMERIC or (found is not None and found.length > 0 and found.kind != "p")
 
 
-def key_takes_room(key: Expression, layout: Layout) -> bool:
+def key_needs_memory(key: Expression, layout: Layout) -> bool:
     """Whether a comparison key can be large and is stored separately from the row."""
     if not key.type or is_narrow(key.type):
         return False

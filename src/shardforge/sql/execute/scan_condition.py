@@ -40,7 +40,7 @@ _OPERATORS: Final[dict[Any, str]] = {
 }
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
-_SPARED_MIN: Final = 3
+_UNUSED_COLUMNS_MIN: Final = 3
 """The rest of the condition runs on a partial decoding if it leaves at least this many scanned columns unused."""
 
 
@@ -116,8 +116,8 @@ class ScanCondition:
     def __init__(self, scan: TableScan) -> None:
         self.reader = RowReader(scan.table, scan.attnums, scan.carried if isinstance(scan, CarryingScan) else ())
         layout = layout_of(scan.columns)
-        self._whole = None if scan.condition is None else compile_condition(scan.condition, layout)
-        self._late = self._whole
+        self._full_condition = None if scan.condition is None else compile_condition(scan.condition, layout)
+        self._late_condition = self._full_condition
         """The part of the condition that is evaluated last, on fully decoded rows."""
         self._tests: list[_Test] = []
         self._fields: FieldReader | None = None
@@ -137,24 +137,24 @@ class ScanCondition:
             position = stored_positions(scan.table)
             self._fields = codec_of(scan.table).reader([position[test.attnum] for test in self._tests])
         rest = walk.conjunction(others)
-        self._late = None
+        self._late_condition = None
         if rest is None:
             return
-        named = walk.references(rest)
-        columns = tuple([column for column in scan.columns if column in named])
-        if len(scan.columns) - len(columns) >= _SPARED_MIN and not self.reader.reads_versions:
+        referenced = walk.references(rest)
+        columns = tuple([column for column in scan.columns if column in referenced])
+        if len(scan.columns) - len(columns) >= _UNUSED_COLUMNS_MIN and not self.reader.reads_versions:
             reader = RowReader(scan.table, [attnums[column] for column in columns])
             self._early = reader, compile_condition(rest, layout_of(columns))
         else:
-            self._late = compile_condition(rest, layout) if self._tests else self._whole
+            self._late_condition = compile_condition(rest, layout) if self._tests else self._full_condition
 
-    def _narrowed(self, pairs: Pairs, ctx: Any) -> Pairs:
+    def _prefiltered(self, pairs: Pairs, ctx: Any) -> Pairs:
         """Return the stored rows that pass the byte-level tests and the separately decoded part of the condition."""
         fields = self._fields
         if fields is not None:
-            for place, test in enumerate(self._tests):
+            for field_index, test in enumerate(self._tests):
                 if pairs:
-                    pairs = test.passing(fields, place, pairs, ctx)
+                    pairs = test.passing(fields, field_index, pairs, ctx)
         if self._early is None:
             return pairs
         reader, passes = self._early
@@ -162,11 +162,11 @@ class ScanCondition:
 
     def rows(self, pairs: Pairs, ctx: Any) -> list[Row]:
         """Decode the rows that satisfy the condition."""
-        return _kept(self.reader.read(self._narrowed(pairs, ctx), ctx), self._late, ctx)
+        return _kept(self.reader.read(self._prefiltered(pairs, ctx), ctx), self._late_condition, ctx)
 
     def aligned_rows(self, pairs: Pairs, ctx: Any) -> list[Row | None]:
         """Return one element per pair: its row, or None if it fails the condition."""
-        narrowed, late = self._narrowed(pairs, ctx), self._late
+        narrowed, late = self._prefiltered(pairs, ctx), self._late_condition
         rows: list[Any] = self.reader.read(narrowed, ctx)
         if late is not None:
             rows = [row if late(row, ctx) else None for part in parts(rows) for row in part]
@@ -177,7 +177,7 @@ class ScanCondition:
 
     def passing(self, rows: list[Row], ctx: Any) -> list[Row]:
         """Filter rows that `reader` has already decoded."""
-        return _kept(rows, self._whole, ctx)
+        return _kept(rows, self._full_condition, ctx)
 
 
 def _kept(rows: list[Row], test: Function | None, ctx: Any) -> list[Row]:

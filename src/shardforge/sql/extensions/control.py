@@ -39,7 +39,7 @@ class Control(NamedTuple):
 
 def parse_control(text: str, file: str, primary: Control | None = None) -> Control:
     """Parse a control file. A secondary one overrides values in `primary`. Raises: 42601, 22023, 42704, 0A000."""
-    given: dict[str, Any] = {}
+    parameters: dict[str, Any] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if (match := _LINE.fullmatch(line)) is None:
             raise QueryError(f'syntax error in file "{file}" line {number}', "42601")
@@ -52,8 +52,8 @@ def parse_control(text: str, file: str, primary: Control | None = None) -> Contr
             raise QueryError(f'unrecognized parameter "{name}" in file "{file}"', "42601")
         if primary is not None and name in ("directory", "default_version"):
             raise QueryError(f'parameter "{name}" cannot be set in a secondary extension control file', "42601")
-        given[name] = _value(name, plain or _ESCAPE.sub(_unescaped, quoted).partition("\0")[0])
-    control = (primary or Control())._replace(**given)
+        parameters[name] = _value(name, plain or _ESCAPE.sub(_unescaped, quoted).partition("\0")[0])
+    control = (primary or Control())._replace(**parameters)
     if control.relocatable and control.schema is not None:
         raise QueryError('parameter "schema" cannot be specified when "relocatable" is true', "42601")
     return control

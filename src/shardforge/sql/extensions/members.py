@@ -73,7 +73,7 @@ def _named_by_type(found: UserType) -> list[str]:
     return [found.extension] if isinstance(found, Domain) and found.extension else []
 
 
-def extension_with(catalog: CatalogSnapshot, member: Member) -> Extension | None:
+def owning_extension(catalog: CatalogSnapshot, member: Member) -> Extension | None:
     """The extension of which an object is a member."""
     if isinstance(member, View | Domain) and member.extension:
         return catalog.extensions.named(member.extension)
@@ -94,7 +94,7 @@ def marked(descriptor: Descriptor | None, built_in: Extension) -> Descriptor | N
     return replace(descriptor, extension=built_in.name) if isinstance(descriptor, View | Domain) else descriptor
 
 
-def names_any(extension: Extension, oids: set[int]) -> bool:
+def references_any(extension: Extension, oids: set[int]) -> bool:
     """Whether an extension has one of these objects as a member, or has initial privileges on it."""
     return not (oids.isdisjoint(extension.members) and oids.isdisjoint(map(attrgetter("oid"), extension.privileges)))
 
@@ -119,8 +119,8 @@ def after_step(
 ) -> Extension:
     """Update the extension after its script has created or changed an object."""
     known = objects_in(old)
-    if made := [oid for oid, one in objects_in(new).items() if oid not in known and not _is_internal(catalog, one)]:
-        return replace(extension, members=(*extension.members, *made))
+    if created := [oid for oid, one in objects_in(new).items() if oid not in known and not _is_internal(catalog, one)]:
+        return replace(extension, members=(*extension.members, *created))
     if isinstance(old, _Granted) and isinstance(new, _Granted) and old.owner == new.owner:
         return _with_grants(extension, old, new)
     return extension
@@ -136,9 +136,9 @@ def _with_grants(extension: Extension, old: Member | None, new: Member) -> Exten
     changed = {column for column in before | after if before.get(column) != after.get(column)}
     if not changed:
         return extension
-    kept = (one for one in extension.privileges if one.oid != oid or one.column not in changed)
-    noted = (InitialPrivileges(oid, column, acl) for column, acl in after.items() if column in changed)
-    return replace(extension, privileges=(*kept, *noted))
+    unchanged = (one for one in extension.privileges if one.oid != oid or one.column not in changed)
+    recorded = (InitialPrivileges(oid, column, acl) for column, acl in after.items() if column in changed)
+    return replace(extension, privileges=(*unchanged, *recorded))
 
 
 def _access_lists(member: Member | None) -> dict[int, tuple[Grant, ...]]:

@@ -23,15 +23,15 @@ implements("bitoctetlength")(lambda value: (len(value) + 7) // 8)
 implements("bit_bit_count")(lambda value: value.count("1"))
 implements("bitposition")(lambda text, part: position_of(text, part) if text else 0)
 implements("bitnot")(lambda value: sliced.translated(value, _OPPOSITE))
-implements("bit")(lambda value, length, explicit: _fitted(bit_coercion, value, _possible(length), explicit))
-implements("varbit")(lambda value, length, explicit: _fitted(varbit_coercion, value, length, explicit))
+implements("bit")(lambda value, length, explicit: _coerced(bit_coercion, value, _checked_length(length), explicit))
+implements("varbit")(lambda value, length, explicit: _coerced(varbit_coercion, value, length, explicit))
 
 
-def _fitted(coercion: Callable[[int, bool], Callable[[str], str]], value: str, length: int, explicit: bool) -> str:
+def _coerced(coercion: Callable[[int, bool], Callable[[str], str]], value: str, length: int, explicit: bool) -> str:
     return value if length <= 0 else coercion(length, explicit)(value)
 
 
-def _possible(length: int) -> int:
+def _checked_length(length: int) -> int:
     if length > LENGTH_MAX:
         raise QueryError(f"length for type bit cannot exceed {LENGTH_MAX}", "22023")
     return length
@@ -71,19 +71,19 @@ def shifted_right(value: str, count: int) -> str:
     return padded(value[: len(value) - count], count, "0", on_left=True)
 
 
-def _checked(value: str, index: int) -> int:
+def _checked_index(value: str, index: int) -> int:
     if not 0 <= index < len(value):
         raise QueryError(f"bit index {index} out of valid range (0..{len(value) - 1})", "2202E")
     return index
 
 
-implements("bitgetbit")(lambda value, index: int(value[_checked(value, index)]))
+implements("bitgetbit")(lambda value, index: int(value[_checked_index(value, index)]))
 
 
 @implements("bitsetbit")
 def set_bit(value: str, index: int, bit: int) -> Any:
     """Return the bit string with the bit at `index` set to `bit`."""
-    _checked(value, index)
+    _checked_index(value, index)
     if bit not in (0, 1):
         raise QueryError("new bit must be 0 or 1", "22023")
     return overlay(value, str(bit), index + 1, 1)
@@ -95,7 +95,7 @@ def set_bit(value: str, index: int, bit: int) -> Any:
 @implements("bitfromint4", "bitfromint8")
 def from_integer(number: int, length: int) -> str:
     """Return the low `length` bits of the two's complement, or one bit if no length is given."""
-    length = _possible(max(length, 1))
+    length = _checked_length(max(length, 1))
     if length > SMALL:
         return padded(from_integer(number, 64), length - 64, "1" if number < 0 else "0", on_left=True)
     return f"{number & ((1 << length) - 1):0{length}b}"

@@ -15,13 +15,13 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
 
 
-def _end(place: slice) -> Callable[..., Callable[..., float]]:
+def _end(selection: slice) -> Callable[..., Callable[..., float]]:
     def factory(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., float]:
         def end(context: EvalContext, _value: Any) -> float:
-            values = context.catalog.enum_values(arg_types[0], lambda values: values[place])
+            values = context.catalog.enum_values(arg_types[0], lambda values: values[selection])
             if not values:
-                shown = context.catalog.format_type(arg_types[0], None)
-                raise QueryError(f"enum {shown} contains no values", "55000")
+                type_name = context.catalog.format_type(arg_types[0], None)
+                raise QueryError(f"enum {type_name} contains no values", "55000")
             return values[0]
 
         return end

@@ -39,7 +39,7 @@ def _signed(value: int, bits: int) -> int:
 _JSON_OBJECT, _JSON_ARRAY = 0x2000000020000000, 0x4000000040000000
 
 
-def _of_word(value: int, seed: int) -> int:
+def _hash_int4(value: int, seed: int) -> int:
     return hash_value(value, oids.INT4, seed)
 
 
@@ -47,11 +47,11 @@ def _of_long(value: int, seed: int) -> int:
     return hash_value(_signed(value, 64), oids.INT8, seed)
 
 
-def _of_float(value: float, seed: int) -> int:
+def _hash_float(value: float, seed: int) -> int:
     return hash_bytes(struct.pack("<d", math.nan if math.isnan(value) else value), seed) if value else seed
 
 
-def _of_numeric(value: Decimal, seed: int) -> int:
+def _hash_numeric(value: Decimal, seed: int) -> int:
     """Hash a numeric by its base-10,000 digits and the weight of the first digit. The sign is ignored."""
     if not value.is_finite() or not value:
         return seed - value.is_finite()
@@ -62,7 +62,7 @@ def _of_numeric(value: Decimal, seed: int) -> int:
     return hash_bytes(data, seed) ^ (len(whole) + 3) // 4 - 1 - first
 
 
-def _of_network(value: bytes, seed: int) -> int:
+def _hash_network(value: bytes, seed: int) -> int:
     network = network_of(value)
     head = bytes((network.family, network.length))
     return hash_bytes(head + network.address.to_bytes(network.width // 8), seed)
@@ -73,57 +73,57 @@ def _rotated(value: int) -> int:
     return value << 1 & 0xFFFFFFFEFFFFFFFE | value >> 31 & 0x100000001
 
 
-def _of_json(tree: JsonTree, seed: int, found: int) -> int:
-    """Mix a subtree of a JSON document into the running hash `found`, and return the result."""
+def _hash_json(tree: JsonTree, seed: int, running_hash: int) -> int:
+    """Mix a subtree of a JSON document into the running hash `running_hash`, and return the result."""
     if isinstance(tree, dict):
-        found ^= _JSON_OBJECT
+        running_hash ^= _JSON_OBJECT
         for key, item in each(tree.items()):
-            found = _of_json(item, seed, _of_json(key, seed, found))
-        return found
+            running_hash = _hash_json(item, seed, _hash_json(key, seed, running_hash))
+        return running_hash
     if isinstance(tree, str):
-        own = hash_bytes(sliced.encoded(tree), seed)
+        scalar_hash = hash_bytes(sliced.encoded(tree), seed)
     elif isinstance(tree, bool):
-        own = _of_word(tree, seed) if seed else 4 - 2 * tree
+        scalar_hash = _hash_int4(tree, seed) if seed else 4 - 2 * tree
     elif isinstance(tree, Sequence):
-        found ^= _JSON_ARRAY
+        running_hash ^= _JSON_ARRAY
         for item in each(tree):
-            found = _of_json(item, seed, found)
-        return found
+            running_hash = _hash_json(item, seed, running_hash)
+        return running_hash
     else:
-        own = seed + 1 if tree is None else _of_numeric(Decimal(tree), seed)
-    return _rotated(found) ^ own & MASK_64
+        scalar_hash = seed + 1 if tree is None else _hash_numeric(Decimal(tree), seed)
+    return _rotated(running_hash) ^ scalar_hash & MASK_64
 
 
-def _of_jsonb(value: Jsonb, seed: int) -> int:
+def _hash_jsonb(value: Jsonb, seed: int) -> int:
     tree = value.value
     if type_name(tree) not in ("object", "array"):
-        return _of_json(tree, seed, _JSON_ARRAY)
-    return _of_json(tree, seed, 0) if tree else seed
+        return _hash_json(tree, seed, _JSON_ARRAY)
+    return _hash_json(tree, seed, 0) if tree else seed
 
 
-def _of_range(value: Range, subtype: int, seed: int) -> int:
+def _hash_range(value: Range, subtype: int, seed: int) -> int:
     lower, upper = (hash_value(bound, subtype, seed) for bound in (value.lower, value.upper))
-    return _rotated(_of_word(value.flags, seed) ^ lower) ^ upper
+    return _rotated(_hash_int4(value.flags, seed) ^ lower) ^ upper
 
 
-def _in_a_row(hashes: Iterable[int], found: int) -> int:
-    for own in hashes:
-        found = found * 31 + own & MASK_64
-    return found
+def _combine_hashes(hashes: Iterable[int], combined: int) -> int:
+    for item_hash in hashes:
+        combined = combined * 31 + item_hash & MASK_64
+    return combined
 
 
 _BY_TYPE: Final[dict[int, Callable[[Any, int], int]]] = {
-    oids.CHAR: lambda value, seed: _of_word(_signed(ord(value or "\0"), 8), seed),
-    oids.FLOAT4: _of_float,
-    oids.FLOAT8: _of_float,
-    oids.NUMERIC: _of_numeric,
-    oids.INET: _of_network,
-    oids.CIDR: _of_network,
+    oids.CHAR: lambda value, seed: _hash_int4(_signed(ord(value or "\0"), 8), seed),
+    oids.FLOAT4: _hash_float,
+    oids.FLOAT8: _hash_float,
+    oids.NUMERIC: _hash_numeric,
+    oids.INET: _hash_network,
+    oids.CIDR: _hash_network,
     oids.PG_LSN: _of_long,
-    oids.TIMETZ: lambda value, seed: _of_long(value.micros, seed) ^ _of_word(value.zone, seed),
+    oids.TIMETZ: lambda value, seed: _of_long(value.micros, seed) ^ _hash_int4(value.zone, seed),
     oids.INTERVAL: lambda value, seed: _of_long((30 * value.months + value.days) * USECS_PER_DAY + value.micros, seed),
     oids.OIDVECTOR: lambda value, seed: hash_bytes(b"".join(n.to_bytes(4, "little") for n in value.elements), seed),
-    oids.JSONB: _of_jsonb,
+    oids.JSONB: _hash_jsonb,
 }
 
 
@@ -134,13 +134,13 @@ def hash_value(value: Any, oid: int, seed: int) -> int:
     if oid in _BY_TYPE:
         return _BY_TYPE[oid](value, seed) & MASK_64
     if isinstance(value, Record):
-        return _in_a_row((hash_value(*field, seed) for field in zip(value, value.types, strict=True)), 0)
+        return _combine_hashes((hash_value(*field, seed) for field in zip(value, value.types, strict=True)), 0)
     if isinstance(value, Array):
-        return _in_a_row((hash_value(item, element_of(oid), seed) for item in each(value.elements)), 1)
+        return _combine_hashes((hash_value(item, element_of(oid), seed) for item in each(value.elements)), 1)
     if isinstance(value, Range):
-        return _of_range(value, subtype_of(oid), seed)
+        return _hash_range(value, subtype_of(oid), seed)
     if range_of(oid):
-        return _in_a_row((_of_range(item, subtype_of(range_of(oid)), seed) for item in each(value)), 1)
+        return _combine_hashes((_hash_range(item, subtype_of(range_of(oid)), seed) for item in each(value)), 1)
     data = plain_bytes(value, kind_of(oid)) if oid in _hashed_types() else None
     if data is None:
         raise QueryError(f"could not identify a hash function for type {format_type(oid)}", "42883")

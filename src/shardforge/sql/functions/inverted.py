@@ -101,7 +101,7 @@ class TermClass:
     """Given the non-indexed operand, returns whether it is a plain OR of terms, whose matches need no recheck."""
 
 
-def _short(term: bytes, kept: int = 1) -> bytes:
+def _shortened(term: bytes, kept: int = 1) -> bytes:
     return term if len(term) <= TERM_BYTES_MAX else term[:kept] + blake2b(term, digest_size=_DIGEST_BYTES).digest()
 
 
@@ -120,15 +120,15 @@ def _json_terms(tree: Any, *, element: bool = True) -> Iterator[bytes]:
     """Yield a term for each key and scalar. Strings in arrays are treated as keys."""
     if isinstance(tree, dict):
         for key, value in tree.items():
-            yield _short(b"k" + key.encode())
+            yield _shortened(b"k" + key.encode())
             yield from _json_terms(value, element=False)
     elif isinstance(tree, list | tuple):
         for value in tree:
             yield from _json_terms(value)
     elif element and isinstance(tree, str):
-        yield _short(b"k" + tree.encode())
+        yield _shortened(b"k" + tree.encode())
     else:
-        yield _short(_scalar(tree))
+        yield _shortened(_scalar(tree))
 
 
 def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
@@ -144,7 +144,7 @@ def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
 
 
 def _has_key(_context: Any, key: str) -> TermQuery:
-    return Term(_short(b"k" + key.encode()))
+    return Term(_shortened(b"k" + key.encode()))
 
 
 def _has_keys(combine: Callable[[Iterable[TermQuery]], TermQuery]) -> TermQueryBuilder:
@@ -237,7 +237,7 @@ def _array(type_oid: int) -> TermClass:
     encode = key_encoder([(element_of(type_oid), False, False)])
 
     def terms(value: Any) -> Iterable[bytes]:
-        return [_short(encode((item,))) for item in value.elements if item is not None]
+        return [_shortened(encode((item,))) for item in value.elements if item is not None]
 
     def of_query(tree: tuple[Any, ...], depth: int = 0) -> TermQuery:
         """Convert an intarray query_int to a term query."""
@@ -249,9 +249,9 @@ def _array(type_oid: int) -> TermClass:
 
     contains = _all_terms(terms)
     asks = {("arraycontains", 0): contains, ("arraycontained", 1): contains, ("array_eq", 0): contains}
-    for place in (0, 1):
-        asks["arrayoverlap", place] = lambda _context, value: either(map(Term, terms(value)))
-        asks["_int_overlap", place] = asks["arrayoverlap", place]
+    for operand in (0, 1):
+        asks["arrayoverlap", operand] = lambda _context, value: either(map(Term, terms(value)))
+        asks["_int_overlap", operand] = asks["arrayoverlap", operand]
     asks["boolop", 0] = asks["rboolop", 1] = lambda _context, query: of_query(query_tree(query))
     return TermClass(
         terms, asks | {("array_eq", 1): contains, ("_int_contains", 0): contains, ("_int_contained", 1): contains}
@@ -260,8 +260,8 @@ def _array(type_oid: int) -> TermClass:
 
 def _hstore_terms(value: Sequence[tuple[str, str | None]]) -> Iterator[bytes]:
     for key, item in value:
-        yield _short(b"k" + key.encode())
-        yield _short(b"v" + (key if item is None else f"{key}\0{item}").encode())
+        yield _shortened(b"k" + key.encode())
+        yield _shortened(b"v" + (key if item is None else f"{key}\0{item}").encode())
 
 
 _HSTORE: Final = TermClass(
@@ -286,7 +286,7 @@ def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
     encode = key_encoder([(type_oid, False, False)])
 
     def term(value: Any) -> bytes:
-        return _short(encode((value,)), TERM_BYTES_MAX if sorted_terms else 1)
+        return _shortened(encode((value,)), TERM_BYTES_MAX if sorted_terms else 1)
 
     def bound(value: Any, *, is_end: bool, is_behind: bool) -> TermQuery:
         key = encode((value,))
@@ -340,8 +340,8 @@ def _trigrams(*, former: bool) -> TermClass:
 
     def regex(*, any_case: bool) -> TermQueryBuilder:
         def ask(context: Any, source: str) -> TermQuery:
-            patterns, question = pg_trgm.like_patterns(source, any_case=any_case), ilike if any_case else like
-            return None if patterns is None else either([question(context, pattern) for pattern in patterns])
+            patterns, like_query = pg_trgm.like_patterns(source, any_case=any_case), ilike if any_case else like
+            return None if patterns is None else either([like_query(context, pattern) for pattern in patterns])
 
         return ask
 
@@ -382,40 +382,40 @@ def _paths(path: str) -> list[str]:
 
 def _ltree_terms(path: str) -> Iterable[bytes]:
     """The terms of an ltree: its ancestors and the path itself."""
-    return [*(b"a" + above.encode() for above in _paths(path)), _short(b"e" + path.encode())]
+    return [*(b"a" + ancestor.encode() for ancestor in _paths(path)), _shortened(b"e" + path.encode())]
 
 
-def _below(_context: Any, path: str) -> TermQuery:
+def _descendants_query(_context: Any, path: str) -> TermQuery:
     return Term(b"a" + path.encode()) if path else None
 
 
-def _above(_context: Any, path: str) -> TermQuery:
-    return either(Term(_short(b"e" + known.encode())) for known in ("", *_paths(path)))
+def _ancestors_query(_context: Any, path: str) -> TermQuery:
+    return either(Term(_shortened(b"e" + ancestor.encode())) for ancestor in ("", *_paths(path)))
 
 
-def _matching(context: Any, query: str) -> TermQuery:
+def _lquery_query(context: Any, query: str) -> TermQuery:
     """Return a term query for all paths that start with the leading literal labels of an lquery pattern."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
-    return _below(context, ".".join(plain))
+    return _descendants_query(context, ".".join(plain))
 
 
-def _matching_any(context: Any, queries: Any) -> TermQuery:
-    return either(_matching(context, query) for query in each(queries.elements) if query is not None)
+def _any_lquery_query(context: Any, queries: Any) -> TermQuery:
+    return either(_lquery_query(context, query) for query in each(queries.elements) if query is not None)
 
 
 _LTREE: Final = TermClass(
     _ltree_terms,
     {
-        ("ltree_risparent", 0): _below,
-        ("ltree_isparent", 1): _below,
-        ("ltree_isparent", 0): _above,
-        ("ltree_risparent", 1): _above,
-        ("ltree_eq", 0): lambda _context, path: Term(_short(b"e" + path.encode())),
-        ("ltree_eq", 1): lambda _context, path: Term(_short(b"e" + path.encode())),
-        ("lt_q_regex", 0): _matching_any,
-        ("lt_q_rregex", 1): _matching_any,
-        ("ltq_regex", 0): _matching,
-        ("ltq_rregex", 1): _matching,
+        ("ltree_risparent", 0): _descendants_query,
+        ("ltree_isparent", 1): _descendants_query,
+        ("ltree_isparent", 0): _ancestors_query,
+        ("ltree_risparent", 1): _ancestors_query,
+        ("ltree_eq", 0): lambda _context, path: Term(_shortened(b"e" + path.encode())),
+        ("ltree_eq", 1): lambda _context, path: Term(_shortened(b"e" + path.encode())),
+        ("lt_q_regex", 0): _any_lquery_query,
+        ("lt_q_rregex", 1): _any_lquery_query,
+        ("ltq_regex", 0): _lquery_query,
+        ("ltq_rregex", 1): _lquery_query,
     },
 )
 
@@ -438,20 +438,20 @@ def _search(_context: Any, query: str) -> TermQuery:
     return _asked(parse_query(query))
 
 
-def _asks_for_any_word(query: str) -> bool:
+def _is_or_of_words(query: str) -> bool:
     """Whether a query consists only of words and ORs. The index stores neither weights nor positions."""
-    left = [parse_query(query)]
-    while left:
-        tree = left.pop()
+    stack = [parse_query(query)]
+    while stack:
+        tree = stack.pop()
         if isinstance(tree, BinaryOperator) and tree.op == "|":
-            left += (tree.left, tree.right)
+            stack += (tree.left, tree.right)
         elif not isinstance(tree, Word) or tree.weights:
             return False
     return True
 
 
 _CLASSES: Final = {
-    "tsvector_ops": TermClass(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}, _asks_for_any_word),
+    "tsvector_ops": TermClass(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}, _is_or_of_words),
     "jsonb_ops": _jsonb(_json_terms, keys=True),
     "jsonb_path_ops": _jsonb(_json_paths, keys=False),
     "gin_hstore_ops": _HSTORE,

@@ -131,34 +131,34 @@ def _abbreviated_v6(raw: bytes, length: int) -> str:
     if length == 0:
         return "::"
     words = [int.from_bytes(raw[at : at + 2], "big") for at in range(0, 16, 2)][: max((length + 15) // 16, 2)]
-    start, zeros = _counted_zeros(words)
+    start, zeros = _zero_run(words)
     mapped = zeros == 5 and words[5:6] == [0xFFFF]
     embeds_v4 = (
         zeros != len(words) and start == 0 and (zeros == 6 or mapped or (zeros == 7 and raw[14] and raw[15] != 1))
     )
     text = ""
-    for place, word in enumerate(words):
-        if start <= place < start + zeros:
-            text += ":" * ((place == start) + (place == len(words) - 1))
-        elif embeds_v4 and place > 5:
-            text += f"{':' if place == 6 else '.'}{word >> 8}"
-            if place != 7 or length > 120:
+    for index, word in enumerate(words):
+        if start <= index < start + zeros:
+            text += ":" * ((index == start) + (index == len(words) - 1))
+        elif embeds_v4 and index > 5:
+            text += f"{':' if index == 6 else '.'}{word >> 8}"
+            if index != 7 or length > 120:
                 text += f".{word & 255}"
         else:
             text += f"{':' if text else ''}{word:x}"
     return text
 
 
-def _counted_zeros(words: list[int]) -> tuple[int, int]:
+def _zero_run(words: list[int]) -> tuple[int, int]:
     """Return the start and length of the run of zero words to omit.
 
     The count is reset only after a run that is the longest so far. A shorter run is therefore counted together with the
     next one.
     """
     best, start, count = (0, 0), 0, 0
-    for place, word in enumerate([*words, 1]):
+    for index, word in enumerate([*words, 1]):
         if word == 0:
-            start = place if count == 0 else start
+            start = index if count == 0 else start
             count += 1
         elif count > best[1]:
             best, count = (start, count), 0

@@ -46,17 +46,17 @@ for _kind in ("range", "multirange"):
         implements(f"{_kind}_{_suffix}", typed=True)(by_sort_key(_operator))
 
 
-def _alone(value: Range) -> Parts:
+def _range_parts(value: Range) -> Parts:
     return () if value.flags & EMPTY_FLAG else (value,)
 
 
-def _themselves(value: Multirange) -> Parts:
+def _multirange_parts(value: Multirange) -> Parts:
     return value
 
 
 def parts_of(oid: int) -> Callable[[Any], Parts]:
     """Return a function that extracts the non-empty ranges of a range or multirange."""
-    return _themselves if range_of(oid) else _alone
+    return _multirange_parts if range_of(oid) else _range_parts
 
 
 # ---- constructors --------------------------------------------------------------------------------
@@ -89,7 +89,7 @@ def range_constructor3(_arg_types: tuple[int, ...], result_type: int) -> Callabl
 
 
 implements("multirange_constructor0")(tuple)
-implements("multirange_constructor1")(_alone)
+implements("multirange_constructor1")(_range_parts)
 
 
 @implements("multirange_constructor2", typed=True)
@@ -129,11 +129,11 @@ def _end(*, lower: bool) -> Callable[..., Callable[[Any], Any]]:
 def _flag(flag: int) -> Callable[..., Callable[[Any], bool]]:
     def factory(arg_types: tuple[int, ...], _result_type: int) -> Callable[[Any], bool]:
         parts = parts_of(arg_types[0])
-        place = 0 if flag & (LOWER_INC | LOWER_INF) else -1
+        index = 0 if flag & (LOWER_INC | LOWER_INF) else -1
 
         def has(value: Any) -> bool:
             found = parts(value)
-            return bool(found) and bool(found[place].flags & flag)
+            return bool(found) and bool(found[index].flags & flag)
 
         return has
 
@@ -208,7 +208,7 @@ def _adjacent(bounds: Bounds, a: Parts, b: Parts) -> bool:
     return touches(bounds.end(a[-1]), bounds.begin(b[0])) or touches(bounds.end(b[-1]), bounds.begin(a[0]))
 
 
-def _related(relation: Relation) -> Callable[..., Callable[[Any, Any], bool]]:
+def _relation_operator(relation: Relation) -> Callable[..., Callable[[Any, Any], bool]]:
     def factory(arg_types: tuple[int, ...], _result_type: int) -> Callable[[Any, Any], bool]:
         bounds, left, right = bounds_of(arg_types[0]), parts_of(arg_types[0]), parts_of(arg_types[1])
         return lambda a, b: relation(bounds, left(a), right(b))
@@ -232,16 +232,16 @@ for _name, _relation in (
         f"multirange_{_name}_range",
         f"multirange_{_name}_multirange",
         typed=True,
-    )(_related(_relation))
+    )(_relation_operator(_relation))
 
 
 def _holds(oid: int) -> Callable[[Any, Any], bool]:
     bounds, parts = bounds_of(oid), parts_of(oid)
 
     def holds(value: Any, element: Any) -> bool:
-        place = (1, bounds.key(element), 0)
-        found = bounds.holder(parts(value), place)
-        return found is not None and bounds.end(found) >= place
+        point = (1, bounds.key(element), 0)
+        found = bounds.holder(parts(value), point)
+        return found is not None and bounds.end(found) >= point
 
     return holds
 
@@ -285,15 +285,15 @@ def difference(bounds: Bounds, a: Parts, b: Parts) -> Iterator[Range]:
         while at < len(b) and bounds.end(b[at]) < bounds.begin(part):
             yield_point()
             at += 1
-        rest: Range | None = part
-        for gone in map(b.__getitem__, each(range(at, len(b)))):
-            if rest is None or bounds.begin(gone) > bounds.end(rest):
+        remainder: Range | None = part
+        for removed in map(b.__getitem__, each(range(at, len(b)))):
+            if remainder is None or bounds.begin(removed) > bounds.end(remainder):
                 break
-            if bounds.begin(rest) < bounds.begin(gone):
-                yield until(rest, gone)
-            rest = since(rest, gone) if bounds.end(gone) < bounds.end(rest) else None
-        if rest is not None:
-            yield rest
+            if bounds.begin(remainder) < bounds.begin(removed):
+                yield until(remainder, removed)
+            remainder = since(remainder, removed) if bounds.end(removed) < bounds.end(remainder) else None
+        if remainder is not None:
+            yield remainder
 
 
 def _one(found: Sequence[Range], what: str) -> Range:
@@ -318,7 +318,7 @@ def _union(bounds: Bounds, a: Range, b: Range) -> Range:
 
 
 def _intersected(bounds: Bounds, a: Range, b: Range) -> Range:
-    return next(intersection(bounds, _alone(a), _alone(b)), EMPTY)
+    return next(intersection(bounds, _range_parts(a), _range_parts(b)), EMPTY)
 
 
 def _all_intersected(bounds: Bounds, a: Multirange, b: Multirange) -> Multirange:
@@ -329,7 +329,7 @@ implements("range_merge", typed=True)(_computed(lambda bounds, a, b: bounds.merg
 implements("range_union", typed=True)(_computed(_union))
 implements("range_intersect", typed=True)(_computed(_intersected))
 implements("range_minus", typed=True)(
-    _computed(lambda bounds, a, b: _one(list(difference(bounds, _alone(a), _alone(b))), "difference"))
+    _computed(lambda bounds, a, b: _one(list(difference(bounds, _range_parts(a), _range_parts(b))), "difference"))
 )
 implements("multirange_union", typed=True)(_computed(lambda bounds, a, b: bounds.united(chain(a, b))))
 implements("multirange_intersect", typed=True)(_computed(_all_intersected))

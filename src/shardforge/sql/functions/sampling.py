@@ -22,7 +22,7 @@ from shardforge.sql.types.tid import Tid
 _DRAWS = 1 << 32
 
 
-def _share(percent: float | None) -> float:
+def _sample_fraction(percent: float | None) -> float:
     if percent is None:
         raise QueryError("TABLESAMPLE parameter cannot be null", "2202H")
     if not 0 <= percent <= 100:
@@ -41,12 +41,12 @@ def _size(rows: int | None) -> int:
 @implements("tsm_bernoulli_handler", context=True, typed=True)
 def _drawing(arg_types: tuple[int, ...], result_type: int) -> Callable[..., object]:
     del arg_types
-    return _is_drawn if result_type == oids.BOOL else lambda _context, rows: _size(rows)
+    return _is_sampled if result_type == oids.BOOL else lambda _context, rows: _size(rows)
 
 
-def _is_drawn(context: EvalContext, percent: float | None) -> bool:
+def _is_sampled(context: EvalContext, percent: float | None) -> bool:
     """Decide at random whether a row is in the sample. The result is not repeatable."""
-    return context.random.random() < _share(percent)
+    return context.random.random() < _sample_fraction(percent)
 
 
 @implements("tsm_system_handler")
@@ -57,4 +57,4 @@ def is_drawn_again(percent: float | None, place: Tid, seed: float | None) -> boo
     """
     if seed is None:
         raise QueryError("TABLESAMPLE REPEATABLE parameter cannot be null", "2202G")
-    return hash_bytes(struct.pack("<Qd", place.number, seed)) % _DRAWS < _share(percent) * _DRAWS
+    return hash_bytes(struct.pack("<Qd", place.number, seed)) % _DRAWS < _sample_fraction(percent) * _DRAWS

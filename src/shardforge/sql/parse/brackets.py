@@ -52,14 +52,14 @@ def _pair(node: Node) -> Node:
     return made if kind in _BRACKETED_BY_DEPARSER else {"A_Indirection": {"arg": made}}
 
 
-def _above(node: Node, level: int) -> Node:
+def _parenthesize_up_to(node: Node, level: int) -> Node:
     """The operand, parenthesized unless it binds tighter than `level`."""
     return node if _level(node) > level else _pair(node)
 
 
 def _term(node: Node) -> Node:
     """The operand, parenthesized unless it is valid as a b_expr, which excludes AND, IN and IS."""
-    return _above(node, _COLLATE)
+    return _parenthesize_up_to(node, _COLLATE)
 
 
 def _level(node: Node) -> int:
@@ -78,7 +78,7 @@ def _level(node: Node) -> int:
         if kind == "CollateClause":
             return _COLLATE
         if kind == "SubLink" and "testexpr" in inner:
-            return _symbol(inner["operName"]) if "operName" in inner else _PATTERN
+            return _level_of_symbol(inner["operName"]) if "operName" in inner else _PATTERN
         if kind == "A_Const":
             number = inner.get("ival", {}).get("ival", 0)
             return _SIGN if number < 0 or inner.get("fval", {}).get("fval", "").startswith("-") else _TERM
@@ -92,7 +92,7 @@ def _last(names: list[Node]) -> str:
     return name
 
 
-def _symbol(names: list[Node]) -> int:
+def _level_of_symbol(names: list[Node]) -> int:
     return _OPERATOR if len(names) > 1 else _SYMBOLS.get(_last(names), _OPERATOR)
 
 
@@ -103,9 +103,9 @@ def _level_of_operator(inner: Node) -> int:
     if kind in _TESTS:
         return _IS
     if kind == "AEXPR_OP" and "lexpr" not in inner:
-        return _SIGN if _symbol(inner["name"]) == _SUM else _OPERATOR
+        return _SIGN if _level_of_symbol(inner["name"]) == _SUM else _OPERATOR
     if kind == "AEXPR_OP" or kind in _QUANTIFIED:
-        return _symbol(inner["name"])
+        return _level_of_symbol(inner["name"])
     return _PATTERN
 
 
@@ -115,38 +115,38 @@ def _operator(inner: Node) -> None:
         return
     if "lexpr" in inner:
         # Operators are left-associative, if they are associative at all.
-        groups = kind == "AEXPR_OP" and level >= _OPERATOR
-        inner["lexpr"] = _above(inner["lexpr"], level - 1 if groups else level)
+        is_associative = kind == "AEXPR_OP" and level >= _OPERATOR
+        inner["lexpr"] = _parenthesize_up_to(inner["lexpr"], level - 1 if is_associative else level)
     right = inner["rexpr"]
     if kind in _PATTERNS and "FuncCall" in right and _last(right["FuncCall"]["funcname"]).endswith("_escape"):
-        right["FuncCall"]["args"] = [_above(item, _ESCAPE) for item in right["FuncCall"]["args"]]
+        right["FuncCall"]["args"] = [_parenthesize_up_to(item, _ESCAPE) for item in right["FuncCall"]["args"]]
     elif kind.startswith(("AEXPR_BETWEEN", "AEXPR_NOT_BETWEEN")):
         low, high = right["List"]["items"]
-        right["List"]["items"] = [_term(low), _above(high, level)]
+        right["List"]["items"] = [_term(low), _parenthesize_up_to(high, level)]
     elif kind not in _QUANTIFIED and kind != "AEXPR_IN":
-        inner["rexpr"] = _above(right, level)
+        inner["rexpr"] = _parenthesize_up_to(right, level)
 
 
 def _boolean(inner: Node) -> None:
     level = _BOOLEAN[inner["boolop"]]
-    inner["args"] = [_above(item, level) for item in inner["args"]]
+    inner["args"] = [_parenthesize_up_to(item, level) for item in inner["args"]]
 
 
 def _argument(level: int, field: str = "arg") -> Any:
     def change(inner: Node) -> None:
-        inner[field] = _above(inner[field], level)
+        inner[field] = _parenthesize_up_to(inner[field], level)
 
     return change
 
 
 def _cast(inner: Node) -> None:
     # Casts are left-associative, and a constant's type can be printed before it.
-    inner["arg"] = _above(inner["arg"], _SIGN)
+    inner["arg"] = _parenthesize_up_to(inner["arg"], _SIGN)
 
 
 def _subquery(inner: Node) -> None:
     if "testexpr" in inner:
-        inner["testexpr"] = _above(inner["testexpr"], _level({"SubLink": inner}))
+        inner["testexpr"] = _parenthesize_up_to(inner["testexpr"], _level({"SubLink": inner}))
 
 
 def _subscripts(inner: Node) -> None:
@@ -162,30 +162,30 @@ def _function(inner: Node) -> None:
         return
     name = _last(inner["funcname"])
     if name == "timezone":
-        *zones, moment = inner["args"]  # AT LOCAL has no zone
-        inner["args"] = [*(_above(zone, _AT) for zone in zones), _above(moment, _AT - 1)]
+        *zones, timestamp = inner["args"]  # AT LOCAL has no zone
+        inner["args"] = [*(_parenthesize_up_to(zone, _AT) for zone in zones), _parenthesize_up_to(timestamp, _AT - 1)]
     elif name == "position":
         inner["args"] = [_term(item) for item in inner["args"]]
     elif name == "xmlexists":
-        inner["args"] = [_above(item, _CAST) for item in inner["args"]]
+        inner["args"] = [_parenthesize_up_to(item, _CAST) for item in inner["args"]]
     elif name == "is_normalized":
-        inner["args"][0] = _above(inner["args"][0], _IS)
+        inner["args"][0] = _parenthesize_up_to(inner["args"][0], _IS)
 
 
 def _xml(inner: Node) -> None:
     args = inner.get("args", [])
     if inner["op"] == "IS_DOCUMENT":
-        args[0] = _above(args[0], _IS)
+        args[0] = _parenthesize_up_to(args[0], _IS)
     elif inner["op"] == "IS_XMLROOT" and "A_Const" not in args[1]:
         # The deparser treats any version node as a constant, and writes NO VALUE unless the memory at the offset of
         # `isnull` is zero. A cast node has its location at that offset.
         text = {"names": [{"String": {"sval": "pg_catalog"}}, {"String": {"sval": "text"}}], "typemod": -1}
-        cast = args[1].get("TypeCast") or {"arg": _above(args[1], _SIGN), "typeName": text}
+        cast = args[1].get("TypeCast") or {"arg": _parenthesize_up_to(args[1], _SIGN), "typeName": text}
         args[1] = {"TypeCast": {**cast, "location": 0}}
 
 
 def _xml_table(inner: Node) -> None:
-    inner["docexpr"] = _above(inner["docexpr"], _CAST)
+    inner["docexpr"] = _parenthesize_up_to(inner["docexpr"], _CAST)
     for item in inner.get("namespaces", []):
         item["ResTarget"]["val"] = _term(item["ResTarget"]["val"])
     for column in (item["RangeTableFuncCol"] for item in inner["columns"]):

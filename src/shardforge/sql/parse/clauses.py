@@ -18,13 +18,13 @@ from shardforge.sql.parse.statements import Node, Statement, char_position
 from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
 
 type Shape = dict[str, str | frozenset[str]]
-"""For each field of a node type: its allowed values, the node type that it holds, `_ANY` or `_UNSEEN`."""
+"""For each field of a node type: its allowed values, the node type that it holds, `_ANY` or `_UNCHECKED`."""
 _ANY: Final = ""
 """Any value is allowed. Nodes in the field are wrapped with their type names, and are checked recursively."""
-_UNSEEN: Final = "?"
+_UNCHECKED: Final = "?"
 """The field's contents are not checked."""
 
-_WORDS: Final = {
+_FEATURE_NAMES: Final = {
     "CONSTR_FOREIGN.fk_with_period": "PERIOD in a foreign key",
     "CONSTR_FOREIGN.pk_with_period": "PERIOD in a foreign key",
     "CONSTR_PRIMARY.without_overlaps": "WITHOUT OVERLAPS",
@@ -42,7 +42,7 @@ _WORDS: Final = {
 
 
 def _shape(name: str) -> Shape:
-    shape: Shape = {"location": _UNSEEN, "contype": _UNSEEN}
+    shape: Shape = {"location": _UNCHECKED, "contype": _UNCHECKED}
     for entry in f"{READ[name]} {IMPLIED.get(name, '')}".split():
         field, _, choices = entry.partition("=")
         field, _, kind = field.partition(":")
@@ -56,7 +56,7 @@ def _shapes() -> dict[str, Shape]:
     for clause in WITHOUT_EFFECT.values():
         for entry in clause.fields.split():
             name, field = entry.split(".")
-            shapes[name][field] = _UNSEEN
+            shapes[name][field] = _UNCHECKED
     return shapes
 
 
@@ -68,32 +68,32 @@ def checked(statement: Statement) -> Statement:
 
     An entirely unsupported statement type is rejected by name when it is executed.
     """
-    waiting: list[tuple[str, Any]] = [part for part in statement.node.items() if part[0] in SHAPES]
-    while waiting:
+    pending: list[tuple[str, Any]] = [part for part in statement.node.items() if part[0] in SHAPES]
+    while pending:
         yield_point()
-        name, node = waiting.pop()
+        name, node = pending.pop()
         if not isinstance(node, dict):  # a long list of literals
             continue
         name = node.get("contype", name)
         shape = SHAPES.get(name)
         if shape is None:
-            raise _refusal(name, node, statement)
+            raise _unsupported_error(name, node, statement)
         for field, value in node.items():
             rule = shape.get(field)
             if rule == _ANY:
                 if isinstance(value, dict):
-                    waiting += value.items()
+                    pending += value.items()
                 elif isinstance(value, list):
                     for item in value:
-                        waiting += item.items()
+                        pending += item.items()
             elif isinstance(rule, str):
-                if rule != _UNSEEN:
-                    waiting.append((rule, value))
+                if rule != _UNCHECKED:
+                    pending.append((rule, value))
             elif rule is None or value not in rule:
-                raise _refusal(f"{name}.{field}", node, statement)
+                raise _unsupported_error(f"{name}.{field}", node, statement)
     return statement
 
 
-def _refusal(what: str, node: Node, statement: Statement) -> QueryError:
-    words = _WORDS.get(what, f"the clause that the parser calls {what}")
+def _unsupported_error(what: str, node: Node, statement: Statement) -> QueryError:
+    words = _FEATURE_NAMES.get(what, f"the clause that the parser calls {what}")
     return unsupported(words, position=char_position(statement.text, node.get("location", -1)))

@@ -67,7 +67,7 @@ _last_comment = re.compile(r"/\*(?:[^*\n\r\0-]++|-(?!-))*\*/")
 
 It excludes line breaks and `--`, because with those the match could start inside a string or comment, and contain SQL.
 """
-_nothing = re.compile(rf"(?:{_SPACE}|;|--[^\n\r\0]*+|/\*[^*/\0]*+\*/)*")
+_empty_statement = re.compile(rf"(?:{_SPACE}|;|--[^\n\r\0]*+|/\*[^*/\0]*+\*/)*")
 
 Value = int | str
 
@@ -94,7 +94,7 @@ def trimmed(text: str) -> str:
 
 def is_empty(text: str) -> bool:
     """Whether a short text obviously has no statement. The parser can find other texts to be empty too."""
-    return len(text) <= _COMMENT_MAX and _nothing.fullmatch(text) is not None
+    return len(text) <= _COMMENT_MAX and _empty_statement.fullmatch(text) is not None
 
 
 def lift(text: str) -> tuple[str, tuple[Value, ...]] | None:
@@ -179,8 +179,8 @@ def literals(text: str) -> list[Literal]:
 def filled(template: str, values: tuple[Value, ...]) -> str:
     """Substitute the values into a template. This is the inverse of `lift`."""
     pieces = re.split(r"(\0.)", template)
-    for place, value in zip(range(1, len(pieces), 2), values, strict=True):
-        pieces[place] = "'" + str(value).replace("'", "''") + "'" if pieces[place] == STRING else str(value)
+    for index, value in zip(range(1, len(pieces), 2), values, strict=True):
+        pieces[index] = "'" + str(value).replace("'", "''") + "'" if pieces[index] == STRING else str(value)
     return "".join(pieces)
 
 

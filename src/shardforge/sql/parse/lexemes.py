@@ -18,10 +18,10 @@ from shardforge.scheduler.yielding import yield_point
 
 _LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
 _LINE_COMMENT: Final = r"--[^\n\r]*+"
-_GOES_ON: Final = rf"'(?>(?:[ \t\f\v]|{_LINE_COMMENT})*)[\n\r](?>(?:[ \t\n\r\f\v]|{_LINE_COMMENT})*)'"
+_STRING_CONTINUATION: Final = rf"'(?>(?:[ \t\f\v]|{_LINE_COMMENT})*)[\n\r](?>(?:[ \t\n\r\f\v]|{_LINE_COMMENT})*)'"
 """The separator between two parts of a string. It must contain a line break, and no `/* */` comment."""
-_PLAIN: Final = rf"'(?>(?:[^']++|''|{_GOES_ON})*)"
-_ESCAPED: Final = rf"'(?>(?:[^'\\]++|\\.?|''|{_GOES_ON})*)"
+_PLAIN: Final = rf"'(?>(?:[^']++|''|{_STRING_CONTINUATION})*)"
+_ESCAPED: Final = rf"'(?>(?:[^'\\]++|\\.?|''|{_STRING_CONTINUATION})*)"
 _BLANKS: Final = r"[ \t\n\r\f\v]*+"
 _NAMES_AND_SIGNS: Final = rf"""(?>(?:
     [^{_LETTER}0-9'"$./-]++ | "[^"]*+" | (?! [eEbBxXnN]' | [uU]&' ) [{_LETTER}][{_LETTER}0-9$]*+ | \.(?![0-9.])
@@ -46,10 +46,10 @@ def _pattern(unmarked_string: str, skipped: str = _BLANKS) -> re.Pattern[str]:
 
 _STANDARD: Final = _pattern(_PLAIN)
 _WITH_BACKSLASHES: Final = _pattern(_ESCAPED)
-_BEYOND_NAMES: Final = _pattern(_PLAIN, _NAMES_AND_SIGNS)
+_SKIPPING_NAMES: Final = _pattern(_PLAIN, _NAMES_AND_SIGNS)
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
-_IN_STRING: Final = re.compile(rf"\\.|''|({_GOES_ON})", re.DOTALL)
-_IN_PLAIN_STRING: Final = re.compile(rf"''|({_GOES_ON})")
+_IN_STRING: Final = re.compile(rf"\\.|''|({_STRING_CONTINUATION})", re.DOTALL)
+_IN_PLAIN_STRING: Final = re.compile(rf"''|({_STRING_CONTINUATION})")
 _COMMENT_IN_GAP: Final = re.compile(_LINE_COMMENT)
 
 
@@ -75,11 +75,11 @@ def punctuation(text: str, start: int, *, backslashes_escape: bool) -> Iterator[
 
     Most other lexemes are skipped, which is many times faster than `lexemes`.
     """
-    return _matches(_beyond_values(_ESCAPED if backslashes_escape else _PLAIN), text, start)
+    return _matches(_punctuation_pattern(_ESCAPED if backslashes_escape else _PLAIN), text, start)
 
 
 @cache
-def _beyond_values(unmarked_string: str) -> re.Pattern[str]:
+def _punctuation_pattern(unmarked_string: str) -> re.Pattern[str]:
     plain = rf"""[^{_LETTER}'"$/;\\()-]++ | -(?!-) | "[^"]*+" | [eE]{_ESCAPED}' | {unmarked_string}'
         | (?! [eEbBxXnN]' | [uU]&' ) [{_LETTER}][{_LETTER}0-9$]*+"""
     # The repetitions are bounded, so that the caller yields in a long statement.
@@ -98,7 +98,7 @@ def opening_of(text: str, unclosed: Lexeme) -> str:
 
 def constants_and_comments(text: str) -> Iterator[Lexeme]:
     """Yield only constants and comments. Skipping the rest is several times faster than `lexemes`."""
-    return (one for one in _matches(_BEYOND_NAMES, text) if one.kind in ("comment", "string", "dollars", "number"))
+    return (one for one in _matches(_SKIPPING_NAMES, text) if one.kind in ("comment", "string", "dollars", "number"))
 
 
 def _matches(pattern: re.Pattern[str], text: str, at: int = 0) -> Iterator[Lexeme]:
@@ -153,19 +153,19 @@ def without_comments(text: str) -> str:
 
 def _comments(text: str) -> Iterator[tuple[int, int]]:
     """The start and end of each comment that can be replaced by spaces."""
-    waiting: list[tuple[int, int]] = []
-    before = ""
+    pending: list[tuple[int, int]] = []
+    previous_kind = ""
     for kind, start, end, is_closed in lexemes(text):
         if kind == "comment":
-            waiting += [(start, end)] if is_closed else []
+            pending += [(start, end)] if is_closed else []
             continue
-        if not kind == before == "string":
-            yield from waiting
-        waiting, before = [], kind
+        if not kind == previous_kind == "string":
+            yield from pending
+        pending, previous_kind = [], kind
         if kind == "string" and text.find("--", start, end) >= 0:
             inside = _IN_STRING if text[start] in "eE" else _IN_PLAIN_STRING
             for gap in inside.finditer(text, text.index("'", start) + 1, end):
                 yield_point()
                 if gap[1]:
                     yield from (comment.span() for comment in _COMMENT_IN_GAP.finditer(text, *gap.span()))
-    yield from waiting
+    yield from pending

@@ -107,7 +107,7 @@ def parse_json(text: bytes) -> bytes | SyntaxFailure:
     try:
         if result.error:
             return _failure(result.error)
-        return ctypes.string_at(result.parse_tree) if len(text) <= _SHORT_TEXT else _in_pieces(result.parse_tree)
+        return ctypes.string_at(result.parse_tree) if len(text) <= _SHORT_TEXT else _copy_in_chunks(result.parse_tree)
     finally:
         library.pg_query_free_parse_result(result)
 
@@ -141,7 +141,7 @@ def _fingerprint(text: str) -> int | None:
         library.pg_query_free_fingerprint_result(result)
 
 
-def _in_pieces(address: int) -> bytes:
+def _copy_in_chunks(address: int) -> bytes:
     """Copy a C string in chunks. It can have hundreds of megabytes, and a single copy would hold the GIL too long."""
     length = _library().strlen  # from libc, which the library links against
     length.argtypes, length.restype = [ctypes.c_void_p], ctypes.c_size_t

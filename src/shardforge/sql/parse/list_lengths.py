@@ -30,7 +30,7 @@ _LIST: Final = re.compile(
 _IN_MIN: Final = 3
 """Shorter IN lists are left unchanged. The binder turns a single value into an equality."""
 _PARAMETERS_MAX: Final = 1000
-_REMEMBERED_MAX: Final = 8192
+_CACHED_LENGTH_MAX: Final = 8192
 """Maximum length in characters of a template whose lists are cached."""
 _PARAMETER: Final = re.compile(r"(?<![\w$\x80-\U0010ffff])\$([1-9][0-9]{0,3})(?![\w$.\x80-\U0010ffff])")
 _PLAIN: Final = re.compile(r"""(?>(?:[^'"$/;-]++|'[^'\\\0]*+'|"[^"\0]*+"|-(?!-)|/(?!\*))*)""")
@@ -62,16 +62,16 @@ def _lists(template: str) -> Iterator[tuple[re.Match[str], int]]:
 
 def gathered(template: str, values: tuple[Value, ...]) -> Lifted:
     """Reduce each list of a statement to two placeholders."""
-    short, spans = (_gathering if len(template) <= _REMEMBERED_MAX else _gathering.__wrapped__)(template)
+    short, spans = (_gathering if len(template) <= _CACHED_LENGTH_MAX else _gathering.__wrapped__)(template)
     if not spans:
         return Lifted(template, values)
-    kept: list[Value] = []
+    short_values: list[Value] = []
     lists, done = [], 0
     for start, end in spans:
-        kept += (*values[done : start + 1], values[end - 1])
-        lists.append((len(kept) - 2, values[start:end]))
+        short_values += (*values[done : start + 1], values[end - 1])
+        lists.append((len(short_values) - 2, values[start:end]))
         done = end
-    return Lifted(short, (*kept, *values[done:]), tuple(lists))
+    return Lifted(short, (*short_values, *values[done:]), tuple(lists))
 
 
 @lru_cache(maxsize=1024)
@@ -106,9 +106,9 @@ def _gathered_parameters(text: str, types: tuple[int, ...]) -> Lifted | None:
     for _, members in short.lists:
         if any(uses[index] > 1 or types[int(index)] != types[int(members[0])] for index in members):
             return None
-    seconds = {place + 1 for place, _ in short.lists}  # numbered separately, since a one-value list fills both
+    second_slots = {place + 1 for place, _ in short.lists}  # numbered separately, since a one-value list fills both
     numbers: dict[tuple[Value, bool], int] = {}
-    new = [numbers.setdefault((index, place in seconds), len(numbers)) for place, index in enumerate(short.values)]
+    new = [numbers.setdefault((index, place in second_slots), len(numbers)) for place, index in enumerate(short.values)]
     first, *others = short.template.split("\0p")
     return Lifted(
         first + "".join([f"${number + 1}{piece}" for number, piece in zip(new, others, strict=True)]),

@@ -44,7 +44,7 @@ It is low because clients send batches of any size, and each size would otherwis
 
 _TEMPLATE_MAX: Final = 10_000
 """Maximum length in characters of a marked text whose plan is cached."""
-_LOOKED_AT_ONCE: Final = 1 << 16
+_SEARCH_WINDOW: Final = 1 << 16
 _SPACE: Final = r"[ \t\n\r\f\v]*"
 _NUMBER: Final = r"-?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?"
 _STRING: Final = r"(?:[^'\0\ud800-\udfff]|'')*"
@@ -58,10 +58,10 @@ _OVERLAP: Final = 32
 """Overlap in characters between search windows, so that a list's start is found across a window boundary."""
 _INT4_MAX: Final = 2**31 - 1
 
-_begins = re.compile(rf"(?<![\w$.\"'])(?:(in){_SPACE}\({_SPACE}|values{_SPACE}\()", re.IGNORECASE)
+_list_start = re.compile(rf"(?<![\w$.\"'])(?:(in){_SPACE}\({_SPACE}|values{_SPACE}\()", re.IGNORECASE)
 _change = re.compile(rf"{_SPACE}(?:/\*[^*]{{0,1000}}\*/{_SPACE})?(?:insert|update|delete)\b", re.IGNORECASE)
 _integers = re.compile(rf"(?>(?:[0-9]{{1,9}}{_SPACE}{_NEXT}){{1,2000}})")
-_some_of_list = re.compile(rf"(?>(?:{_UNNAMED}{_NEXT}){{1,200}})")
+_literal_run = re.compile(rf"(?>(?:{_UNNAMED}{_NEXT}){{1,200}})")
 _last = re.compile(rf"{_UNNAMED}(?=\))")
 _items = re.compile(_ITEM)
 
@@ -152,26 +152,26 @@ class Marked(NamedTuple):
 
         Returns (tree, full text, its `Marked`), or None if a mark is misplaced.
         """
-        places = [
+        occurrences = [
             (text.index(mark), _stand_in(mark, found), found) for mark, found in self.lists.items() if mark in text
         ]
         shifts = [
-            (len(text[:place].encode()), len(found.text.encode()) - len(short.encode()))
-            for place, short, found in places
+            (len(text[:offset].encode()), len(found.text.encode()) - len(stand_in.encode()))
+            for offset, stand_in, found in occurrences
         ]
         restoring = _Restoring(self.lists, shifts)
-        whole: Node = restoring.part(node)
-        if len(restoring.placed) != len(places):
+        restored_tree: Node = restoring.part(node)
+        if len(restoring.placed) != len(occurrences):
             return None
         pieces, done = [], 0
-        for place, short, found in places:
-            pieces += [text[done:place], found.text]
-            done = place + len(short)
-        own = {mark: restoring.placed[mark] for mark in self.lists if mark in restoring.placed}
-        return whole, "".join([*pieces, text[done:]]), Marked(text, own)
+        for offset, stand_in, found in occurrences:
+            pieces += [text[done:offset], found.text]
+            done = offset + len(stand_in)
+        placed_lists = {mark: restoring.placed[mark] for mark in self.lists if mark in restoring.placed}
+        return restored_tree, "".join([*pieces, text[done:]]), Marked(text, placed_lists)
 
 
-_PLACES: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})
+_LOCATION_FIELDS: Final = frozenset({"location", "rexpr_list_start", "rexpr_list_end"})
 
 
 class _Restoring:
@@ -195,7 +195,7 @@ class _Restoring:
         yield_point()
         made: Node = {}
         for key, inner in value.items():
-            if key in _PLACES and isinstance(inner, int):
+            if key in _LOCATION_FIELDS and isinstance(inner, int):
                 made[key] = self._location(inner)
             elif key == "rexpr" and value.get("kind") == "AEXPR_IN":
                 made[key] = self._list(inner.get("List", {}).get("items"), is_in=True) or self.part(inner)
@@ -207,7 +207,7 @@ class _Restoring:
         return made
 
     def _location(self, location: int) -> int:
-        return location + sum(longer for place, longer in self._shifts if location > place)
+        return location + sum(growth for offset, growth in self._shifts if location > offset)
 
     def _list(self, items: Any, *, is_in: bool) -> Node | None:
         """The node for the list whose mark is the first item, provided that the other items are its examples."""
@@ -226,26 +226,26 @@ class _Restoring:
         return {NAME: self.placed[name]}
 
 
-def is_long_change(text: str) -> bool:
+def may_be_long_dml(text: str) -> bool:
     """Whether a text starts with DML that might have a long VALUES list. This is cheap for short statements."""
-    return text.count("(", 0, _LOOKED_AT_ONCE) >= CHANGED_ROWS_MIN and _change.match(text) is not None
+    return text.count("(", 0, _SEARCH_WINDOW) >= CHANGED_ROWS_MIN and _change.match(text) is not None
 
 
 def marked(text: str) -> Marked | None:
     """Replace a text's long lists by marks. None if it has none."""
     found: list[tuple[int, int, Members | LongValues]] = []
     rows: Members | LongValues | None
-    least = (CHANGED_ROWS_MIN, 0) if _change.match(text) else (2, ITEMS_MIN)
+    minimums = (CHANGED_ROWS_MIN, 0) if _change.match(text) else (2, ITEMS_MIN)
     at = 0
     while at < len(text):
-        begins = _begins.search(text, at, at + _LOOKED_AT_ONCE)
+        opening = _list_start.search(text, at, at + _SEARCH_WINDOW)
         yield_point()
-        if begins is None:
-            at += _LOOKED_AT_ONCE - _OVERLAP
+        if opening is None:
+            at += _SEARCH_WINDOW - _OVERLAP
             continue
-        at, rows = _members(text, begins.end()) if begins[1] else read_values(text, begins.end(), *least)
+        at, rows = _members(text, opening.end()) if opening[1] else read_values(text, opening.end(), *minimums)
         if rows is not None:
-            found.append((begins.end(), at, rows))
+            found.append((opening.end(), at, rows))
     if not found:
         return None
     base = next(name for name in map("literal_rows_{}_".format, count()) if name not in text)
@@ -267,7 +267,7 @@ def _members(text: str, start: int) -> tuple[int, Members | None]:
         if (integers := _integers.match(text, at)) and integers.end() > at:
             at = integers.end()
             values += map(int, text[integers.start() : at].rstrip(_SPACES)[:-1].split(","))
-        elif (run := _some_of_list.match(text, at)) and run.end() > at:
+        elif (run := _literal_run.match(text, at)) and run.end() > at:
             at = run.end()
             values += [_value(*item) for item in _items.findall(run[0])]
         else:

@@ -163,7 +163,7 @@ def read_values(text: str, start: int, rows_min: int, cells_min: int) -> tuple[i
     if column != width or count < rows_min or count * width < cells_min or not text.startswith(")", at):
         return at, None
     cells.blocks.append((forms, values))
-    ordered = _in_order([Form(*form) for form in each(numbers)], cells)
+    ordered = _sort_forms([Form(*form) for form in each(numbers)], cells)
     return at, LongValues(ordered, cells, width, count, text[start:at])
 
 
@@ -173,13 +173,13 @@ def _next_cells(text: str, at: int) -> list[re.Match[str]]:
     return list(islice(iter(scanner.match, None), _BLOCK_CELLS))
 
 
-def _in_order(forms: list[Form], cells: Cells) -> tuple[Form, ...]:
+def _sort_forms(forms: list[Form], cells: Cells) -> tuple[Form, ...]:
     """Sort the forms and renumber the cells to match. A very large number of forms is left unsorted."""
     if len(forms) > _BLOCK_CELLS:
         return tuple(forms)
     ordered = sorted(forms, key=_rank)
-    places = {form: place for place, form in enumerate(ordered)}
-    renumbered = [places[form] for form in forms]
+    positions = {form: position for position, form in enumerate(ordered)}
+    renumbered = [positions[form] for form in forms]
     for numbers, _ in cells.blocks:
         numbers[:] = map(renumbered.__getitem__, numbers)
         yield_point()

@@ -48,12 +48,12 @@ def _keyword_at(text: str, error: int) -> int | None:
     calls: list[int | None] = []
     last = None
     for _, start, end, _ in lexemes(text):
-        own = start if _KEYWORD.fullmatch(text, start, end) else None
+        current = start if _KEYWORD.fullmatch(text, start, end) else None
         if start >= error:
-            return next((at for at in (own, last, *calls[-1:]) if at is not None), None)
+            return next((at for at in (current, last, *calls[-1:]) if at is not None), None)
         if text[start] == "(":
             calls.append(last)
         elif text[start] == ")":
             del calls[-1:]
-        last = own
+        last = current
     return last

@@ -45,7 +45,7 @@ _REPEATED: Final = [
 ]
 
 
-def with_usual_counts(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
+def with_padded_runs(template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
     """Return the template and values of an equivalent statement in which each long run of parts is padded."""
     for pattern in _REPEATED if len(values) >= PARTS_MIN else ():
         template, values = _padded(pattern, template, values)
@@ -54,7 +54,7 @@ def with_usual_counts(template: str, values: tuple[Value, ...]) -> tuple[str, tu
 
 def _padded(pattern: re.Pattern[str], template: str, values: tuple[Value, ...]) -> tuple[str, tuple[Value, ...]]:
     pieces: list[str] = []
-    made: list[Value] = []
+    padded_values: list[Value] = []
     done = taken = 0
     for found in pattern.finditer(template):
         part = found["part"]
@@ -63,7 +63,7 @@ def _padded(pattern: re.Pattern[str], template: str, values: tuple[Value, ...]) 
             continue
         missing = (1 << (count - 1).bit_length()) - count
         upto = taken + template.count("\0", done, found.end())
-        made += values[taken:upto] + values[upto - part.count("\0") : upto] * missing
+        padded_values += values[taken:upto] + values[upto - part.count("\0") : upto] * missing
         pieces += [template[done : found.end()], part * missing]
         done, taken = found.end(), upto
-    return ("".join([*pieces, template[done:]]), (*made, *values[taken:])) if pieces else (template, values)
+    return ("".join([*pieces, template[done:]]), (*padded_values, *values[taken:])) if pieces else (template, values)

@@ -23,7 +23,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import free_tree_later, on_thread, yield_point
 from shardforge.sql.parse.lexemes import lexemes, without_comments
 from shardforge.sql.parse.libpg_query import SyntaxFailure, parse_json
-from shardforge.sql.parse.literal_rows import Marked, is_long_change, marked
+from shardforge.sql.parse.literal_rows import Marked, marked, may_be_long_dml
 from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.parse.newer_keywords import parsed_with_names
 from shardforge.sql.types.json import windows
@@ -81,11 +81,11 @@ def with_outer_into(node: Node) -> Node:
         path.append(path[-1]["larg"])
     if len(path) == 1 or "intoClause" not in path[-1]:
         return node
-    made = dict(path.pop())
-    into = made.pop("intoClause")
+    select = dict(path.pop())
+    into = select.pop("intoClause")
     for outer in reversed(path):
-        made = {**outer, "larg": made}
-    return {"SelectStmt": {**made, "intoClause": into}}
+        select = {**outer, "larg": select}
+    return {"SelectStmt": {**select, "intoClause": into}}
 
 
 class _RawStatement(msgspec.Struct):
@@ -117,21 +117,21 @@ _NODE_NAME = re.compile(rb'\{"([A-Z]\w*)":')
 """Matches the start of a node's JSON object. Field names, unlike node types, start with a lowercase letter."""
 LONG_TEXT = 10_000
 """Size in bytes of a text that parses in a millisecond or two. Longer texts are parsed on a thread."""
-_DECODED_AT_ONCE = 100_000
+_DECODE_BYTES_MAX = 100_000
 """Maximum bytes of a tree decoded in one call, which takes about two milliseconds."""
 _SKIMMED_AT_ONCE = 2_000_000
 """Maximum bytes of a tree split into parts by one call, about three milliseconds. Larger ones are read in windows."""
 _WITH_LISTS = frozenset({"SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt"})
 """The statement types whose trees only the binder reads, and which can therefore hold compact lists."""
-_LEVELS_DIVIDED = 12
+_SPLIT_DEPTH = 12
 """The depth to which a tree is split, enough to reach the items of VALUES, IN and OR. Each level rescans the tree."""
 
 
-def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _LEVELS_DIVIDED) -> Any:
+def _decoded(data: bytes | msgspec.Raw | memoryview, levels: int = _SPLIT_DEPTH) -> Any:
     """Decode a tree from JSON. A large one is decoded in parts, with a yield between them."""
     view = memoryview(data)
     yield_point()
-    if len(view) <= _DECODED_AT_ONCE or not levels or view[0] == ord('"'):  # a long string is one part
+    if len(view) <= _DECODE_BYTES_MAX or not levels or view[0] == ord('"'):  # a long string is one part
         return msgspec.json.decode(view)
     if view[0] == ord("{"):
         named = _NODE_NAME.match(view)
@@ -154,7 +154,7 @@ def _parsed(encoded: bytes) -> bytes | SyntaxFailure:
     return on_thread(parse_json, encoded) if len(encoded) > LONG_TEXT else parse_json(encoded)
 
 
-def _parsed_again(text: str, failure: SyntaxFailure) -> bytes | SyntaxFailure:
+def _retry_parse(text: str, failure: SyntaxFailure) -> bytes | SyntaxFailure:
     """Retry a text that might have failed only due to a comment or a newer keyword. Returns the tree or the failure."""
     blanked = without_comments(text)
     result = failure if blanked == text else _parsed(sliced.encoded(blanked, "surrogatepass"))
@@ -172,7 +172,7 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
         raise QueryError('invalid byte sequence for encoding "UTF8": 0x00', "22021")
     result = _parsed(encoded)
     if isinstance(result, SyntaxFailure):
-        result = _parsed_again(text, result)
+        result = _retry_parse(text, result)
     if isinstance(result, SyntaxFailure):
         hint = (
             _AS_OF_HINT
@@ -180,7 +180,7 @@ def _tree(text: str, encoded: bytes) -> Sequence[_Found]:
             else ""
         )
         raise QueryError(result.message, _sqlstate(text, result), position=result.position, hint=hint)
-    return _decode(result).stmts if len(result) <= _SKIMMED_AT_ONCE else _in_windows(result)
+    return _decode(result).stmts if len(result) <= _SKIMMED_AT_ONCE else _decode_in_windows(result)
 
 
 def _sqlstate(text: str, failure: SyntaxFailure) -> str:
@@ -192,7 +192,7 @@ def _sqlstate(text: str, failure: SyntaxFailure) -> str:
     return next((sqlstate for start, sqlstate in _GRAMMAR_ERRORS.items() if message.startswith(start)), "42601")
 
 
-def _in_windows(tree: bytes) -> Sequence[_Found]:
+def _decode_in_windows(tree: bytes) -> Sequence[_Found]:
     try:
         found = windows.decoded(JSONDecoder(), sliced.decoded(tree))["stmts"]
     except RecursionError:
@@ -218,7 +218,7 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
     """
     if (
         with_literal_rows
-        and (len(text) > LONG_TEXT or is_long_change(text))
+        and (len(text) > LONG_TEXT or may_be_long_dml(text))
         and (found_lists := _parse_marked(text)) is not None
     ):
         return found_lists
@@ -236,10 +236,10 @@ def parse(text: str, *, with_literal_rows: bool = False) -> list[Statement]:
         offset += len(encoded[end:start].decode("utf-8"))
         end = start + raw.stmt_len if raw.stmt_len else len(encoded)
         part = encoded[start:end]
-        own = part.decode("utf-8")
-        node = _node(raw if start == 0 else _tree(own, part)[0])
-        statements.append(_statement(node, own, offset))
-        offset += len(own)
+        part_text = part.decode("utf-8")
+        node = _node(raw if start == 0 else _tree(part_text, part)[0])
+        statements.append(_statement(node, part_text, offset))
+        offset += len(part_text)
     return statements
 
 
@@ -252,19 +252,19 @@ def _parse_marked(text: str) -> list[Statement] | None:
         found = parse(short.text)
     except QueryError:  # reparse in full to get the right position
         return None
-    statements, left, longer = [], len(short.lists), 0
+    statements, unplaced, growth = [], len(short.lists), 0
     for each in found:
         marks = sum(mark in each.text for mark in short.lists)
         if not marks:
-            statements.append(replace(each, offset=each.offset + longer))
+            statements.append(replace(each, offset=each.offset + growth))
             continue
-        whole = short.restored(each.node, each.text) if each.node.keys() <= _WITH_LISTS else None
-        if whole is None:
+        restored = short.restored(each.node, each.text) if each.node.keys() <= _WITH_LISTS else None
+        if restored is None:
             return None
-        statements.append(Statement(whole[0], whole[1], each.offset + longer, whole[2]))
-        longer += len(whole[1]) - len(each.text)
-        left -= marks
-    return None if left else statements
+        statements.append(Statement(restored[0], restored[1], each.offset + growth, restored[2]))
+        growth += len(restored[1]) - len(each.text)
+        unplaced -= marks
+    return None if unplaced else statements
 
 
 def value_lists(values: LongValues) -> list[Node]:
@@ -311,14 +311,14 @@ def range_vars(tree: Node, *, targets: bool = False) -> Iterator[Node]:
 
     The parser does not wrap the targets of INSERT, UPDATE, DELETE and MERGE, so they count only with `targets`.
     """
-    waiting: list[object] = [tree]
-    while waiting:
-        part = waiting.pop()
+    pending: list[object] = [tree]
+    while pending:
+        part = pending.pop()
         if isinstance(part, dict):
             if "RangeVar" in part:
                 yield part["RangeVar"]
             elif targets and "relname" in part.get("relation", ()):
                 yield part["relation"]
-            waiting.extend(reversed(part.values()))
+            pending.extend(reversed(part.values()))
         elif isinstance(part, list):
-            waiting.extend(reversed(part))
+            pending.extend(reversed(part))

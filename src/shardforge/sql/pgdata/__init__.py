@@ -257,19 +257,19 @@ class _Lazy[Row]:
 
 
 @cache
-def _added() -> dict[int, int]:
+def _added_in_version() -> dict[int, int]:
     rows = (line.split("\t") for line in _lines("newer_proc", "newer_cast"))
     return {int(f[0]): int(f[-1]) for f in rows}
 
 
 def is_newer(oid: int) -> bool:
     """Whether PostgreSQL 16, 17 or 18 added the function or cast."""
-    return oid in _added()
+    return oid in _added_in_version()
 
 
 def exists_in(oid: int, version: int) -> bool:
     """Whether that version of PostgreSQL already has the function or cast."""
-    return _added().get(oid, version) <= version
+    return _added_in_version().get(oid, version) <= version
 
 
 def source_of(oid: int) -> str:

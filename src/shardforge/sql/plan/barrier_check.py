@@ -155,11 +155,11 @@ class _Barrier:
         self.has_exists = any(isinstance(part, tree.Subquery) and part.kind == "exists" for part in parts)
 
     def _closure(self, columns: set[ColumnId]) -> set[ColumnId]:
-        waiting = list(columns)
-        while waiting:
-            new = self._sources.get(waiting.pop(), set()) - columns
+        pending = list(columns)
+        while pending:
+            new = self._sources.get(pending.pop(), set()) - columns
             columns |= new
-            waiting += new
+            pending += new
         return columns
 
     def _operations(self, values: Any) -> dict[object, list[set[ColumnId]]]:
@@ -172,7 +172,7 @@ class _Barrier:
     def has(self, part: Any, columns: set[ColumnId], *, is_output: bool) -> bool:
         """Whether the statement itself has this operation on these columns below the barrier."""
         tables = (self._anywhere, self._as_output) if is_output else (self._anywhere,)
-        return any(columns <= own for table in tables for own in table.get(_operation(part), ()))
+        return any(columns <= allowed for table in tables for allowed in table.get(_operation(part), ()))
 
 
 class _Check:
@@ -258,10 +258,10 @@ class _Check:
 
         Only an EXISTS subquery can produce no columns.
         """
-        made = {column for node in nodes.all_below(subquery) for column in node.columns} & self._bound_columns
-        if not made:
+        produced = {column for node in nodes.all_below(subquery) for column in node.columns} & self._bound_columns
+        if not produced:
             return {number for number, barrier in self._barriers.items() if barrier.has_exists}
-        return set(self._barriers).intersection(*(self._below.get(column, ()) for column in made))
+        return set(self._barriers).intersection(*(self._below.get(column, ()) for column in produced))
 
     def _cte(self, cte: nodes.CtePlan, outer: _Pending) -> None:
         self._ctes[cte.name] = self._rows(cte.plan, outer)

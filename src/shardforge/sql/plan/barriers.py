@@ -23,7 +23,7 @@ GUARDING_RULES: Final = frozenset(("inline_with", "push_conditions", "lift_proje
 """Rules that keep a view's outputs from being computed for hidden rows. With a barrier, they cannot be disabled."""
 
 
-_SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
+_ROW_PRESERVING: Final[dict[type, tuple[str, ...]]] = {
     nodes.Project: ("input",),
     nodes.Apply: ("input",),
     nodes.Parameter: ("input",),
@@ -53,7 +53,7 @@ def cleared[Plan: Node](plan: Plan, barrier: int) -> Plan:
     The mark is set on every node from the root down to the first node that can drop rows. Marking only the root would
     not be enough, because later planning steps replace the upper nodes.
     """
-    inputs = {name: _cleared_field(getattr(plan, name), barrier) for name in _SAME_ROWS.get(type(plan), ())}
+    inputs = {name: _cleared_field(getattr(plan, name), barrier) for name in _ROW_PRESERVING.get(type(plan), ())}
     return replace(plan, cleared=(*plan.cleared, barrier), **inputs)
 
 
@@ -75,7 +75,7 @@ def sorts_too_early(plan: Node, *, is_filtered: bool = False) -> bool:
     """Whether a plan computes a non-leakproof sort key for rows that it may filter out afterwards."""
     if is_filtered and not all(map(_is_leakproof_key, _order_keys(plan))):
         return True
-    is_filtered = is_filtered or type(plan) not in _SAME_ROWS
+    is_filtered = is_filtered or type(plan) not in _ROW_PRESERVING
     inputs = (plan.input,) if isinstance(plan, nodes.Apply | nodes.Parameter) else nodes.children(plan)
     return any(sorts_too_early(one, is_filtered=is_filtered) for one in inputs)
 

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import costs, logical, nodes, steps
 from shardforge.sql.plan.barriers import cleared, leakproof_part, sorts_too_early
 from shardforge.sql.plan.changes import ChangePlanner
-from shardforge.sql.plan.column_order import in_order_of_columns
+from shardforge.sql.plan.column_order import in_column_order
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS, Estimates, function_rows
@@ -34,7 +34,7 @@ from shardforge.sql.plan.joins.effects import effects_in
 from shardforge.sql.plan.joins.search import plan_join
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_columns, is_pure
-from shardforge.sql.plan.materialize import keep_independent_parts
+from shardforge.sql.plan.materialize import materialize_independent
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.optional_joins import variants_of
@@ -55,13 +55,13 @@ from shardforge.sql.plan.windows import plan_window
 
 _RECURSIONS: Final = 10.0
 """The assumed output rows per input row of a recursive query, or of a set-returning function in a select list."""
-_EFFORT_MIN: Final = 300
-_EFFORT_OF_SCAN: Final = 30
+_BUDGET_BASE: Final = 300
+_BUDGET_PER_SCAN: Final = 30
 """The planning budget, in subplans: a base amount per statement, and an amount per scan.
 
 Each level of subqueries requests several plans from the level below, so planning time would otherwise be exponential.
 """
-_WRITE: Final = 30.0
+_WRITE_COST: Final = 30.0
 """The cost of changing a row."""
 
 
@@ -79,7 +79,7 @@ class Builder:
         self._scope = Scope(statement, self.ids, catalog, off)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, columns and estimated row count of each WITH query."""
-        self._acting: dict[int, list[Any]] = {}
+        self._cte_effects: dict[int, list[Any]] = {}
         self._sought: dict[tuple[int, ...], tuple[object, Relation]] = {}
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
         """Unordered plans, cached by the identity of their relation, because sorts and joins request them
@@ -87,7 +87,7 @@ class Builder:
         """
         self.relations: list[Relation] = []
         """All parts of the statement, after the rewrite rules."""
-        self._effort = _EFFORT_MIN
+        self._budget = _BUDGET_BASE
         """The remaining planning budget. Once it is used up, each relation gets only its simplest plan."""
         self._barriers = 0
         """The number of security barriers above the part that is being planned."""
@@ -97,7 +97,7 @@ class Builder:
     def build(self, relation: Relation, want: Requirements = ALL) -> Node:
         """Plan a relation that the rules have already rewritten."""
         yield_point()
-        if self._effort <= 0:
+        if self._budget <= 0:
             want = ALL
         if want.order:
             plan = self._build(relation, want)
@@ -119,13 +119,13 @@ class Builder:
             self._paths,
             self._off,
             self.build,
-            self._effort <= 0,
-            self._acting,
+            self._budget <= 0,
+            self._cte_effects,
             self._sought,
         )
 
     def _build(self, relation: Relation, want: Requirements) -> Node:
-        self._effort -= 1
+        self._budget -= 1
         context = self._context()
         match relation:
             case tree.Scan():
@@ -139,13 +139,13 @@ class Builder:
                     more = ALL  # a HAVING that looks for duplicates rarely stops early, so hashing is faster
                 if isinstance(inner, tree.Window):
                     return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
-                if isinstance(inner, tree.AllowedRows) and (sought := self._by_keys(inner, conditions, want)):
-                    return sought
+                if isinstance(inner, tree.AllowedRows) and (keyed_plan := self._by_keys(inner, conditions, want)):
+                    return keyed_plan
                 return steps.filtered(self.estimates, self.build(inner, more), conditions)
             case tree.Window():
                 return plan_window(context, relation, want)
             case tree.AllowedRows():
-                return self._allowed(relation, want)
+                return self._plan_barrier(relation, want)
             case tree.Project():
                 return self._project(relation, want)
             case tree.ProjectSet():
@@ -174,7 +174,7 @@ class Builder:
                 return merged
         return self._unordered(relation, want)
 
-    def _allowed(self, barrier: tree.AllowedRows, want: Requirements) -> Node:
+    def _plan_barrier(self, barrier: tree.AllowedRows, want: Requirements) -> Node:
         self._barriers += 1
         plan = self.build(barrier.input, want)
         self._barriers -= 1
@@ -185,26 +185,26 @@ class Builder:
 
         Returns None if that could reveal hidden rows, or if the plan would not use those comparisons.
         """
-        down = comparisons_for(barrier, conditions)
-        while down := (keys := BarrierKeys(down, barrier)).comparisons:
-            share = self.estimates.share([part for part in conditions if part not in down])
-            narrowed, off = push_below(barrier, down), self._off
+        pushed = comparisons_for(barrier, conditions)
+        while pushed := (keys := BarrierKeys(pushed, barrier)).comparisons:
+            share = self.estimates.share([part for part in conditions if part not in pushed])
+            narrowed, off = push_below(barrier, pushed), self._off
             self._off = off | {"rival_indexes", "rival_joins"}  # a switch of plans would depend on hidden rows
             plan, self._off = self.build(narrowed, Requirements(want.order, want.rows / max(share, 1e-9))), off
             plan = keys.without_filters(plan)
             if late := keys.run_by_rows(narrowed, plan):
-                down = [part for part in down if part not in late]
+                pushed = [part for part in pushed if part not in late]
             elif keys.used_in(plan):
-                up = [part for part in conditions if part not in down or part in keys.untested]
-                return replace(steps.filtered(self.estimates, plan, up), rows=max(plan.rows * share, 1.0))
+                residual = [part for part in conditions if part not in pushed or part in keys.untested]
+                return replace(steps.filtered(self.estimates, plan, residual), rows=max(plan.rows * share, 1.0))
             else:
                 break
         return None
 
     def _asked(self, relation: Relation, want: Requirements, keys: tuple[tree.SortKey, ...]) -> Node:
         """Plan an input that can provide only `keys`, a prefix of the requested order."""
-        is_of_use = len(keys) == len(want.order) or (bool(keys) and want.few)
-        return self.build(relation, Requirements(keys, want.rows) if is_of_use else ALL)
+        is_useful = len(keys) == len(want.order) or (bool(keys) and want.few)
+        return self.build(relation, Requirements(keys, want.rows) if is_useful else ALL)
 
     def _unordered(self, relation: Relation, want: Requirements) -> Node:
         if isinstance(relation, tree.SetOperation):
@@ -244,12 +244,12 @@ class Builder:
 
     def _project(self, project: tree.Project, want: Requirements) -> Node:
         used = walk.references(want.order)
-        steady = {
+        stable = {
             c: v for c, v in project.outputs if c in used and not (walk.is_volatile(v) or walk.has(v, LazyColumn))
         }
-        if steady and (changes := observable(project)):
-            steady = {c: v for c, v in steady.items() if not sees(v, changes)}
-        return steps.projected(self._asked(project.input, want, through(want, steady)), project.outputs)
+        if stable and (changes := observable(project)):
+            stable = {c: v for c, v in stable.items() if not sees(v, changes)}
+        return steps.projected(self._asked(project.input, want, through(want, stable)), project.outputs)
 
     def _project_set(self, project: tree.ProjectSet, want: Requirements) -> Node:
         inner, outputs = one_set_deep(project, self.ids)
@@ -270,14 +270,14 @@ class Builder:
         outer = free_columns(root)
         repeats = exists and bool(outer) and not steps.is_single(below)
         hashed = hashed_exists(self._context(), root, inner, outer) if repeats else None
-        once = costs.RERUN + (costs.cost_of_first(inner, 1.0) if exists else inner.cost)
+        run_cost = costs.RERUN + (costs.cost_of_first(inner, 1.0) if exists else inner.cost)
         if hashed is not None:
             inner, figures = hashed, steps.streaming(below, costs.RERUN + hashed.cost / max(below.rows, 1.0))
         elif outer:
-            inner, figures = keep_independent_parts(inner, outer), steps.streaming(below, once)
+            inner, figures = materialize_independent(inner, outer), steps.streaming(below, run_cost)
         else:
             figures = steps.streaming(below, costs.PASS)
-            figures |= {"startup": figures["startup"] + once, "cost": figures["cost"] + once}
+            figures |= {"startup": figures["startup"] + run_cost, "cost": figures["cost"] + run_cost}
         return nodes.Apply(
             columns=(*below.columns, apply.column),
             input=below,
@@ -316,18 +316,18 @@ class Builder:
 
     def _set_operation(self, relation: tree.SetOperation, want: Requirements) -> Node:
         # A chain of thousands of set operations is a deep tree, so iterate down its left side instead of recursing.
-        chain = [(relation, want if _appends(relation) else ALL)]
+        chain = [(relation, want if _is_union_all(relation) else ALL)]
         while isinstance(inner := chain[-1][0].left, tree.SetOperation):
-            chain.append((inner, chain[-1][1] if _appends(inner) else ALL))
+            chain.append((inner, chain[-1][1] if _is_union_all(inner) else ALL))
         plan = self.build(inner, chain[-1][1])
-        for step, wanted in reversed(chain):
-            right = with_columns(self.build(step.right, wanted), step.right_columns)
+        for step, step_want in reversed(chain):
+            right = with_columns(self.build(step.right, step_want), step.right_columns)
             plan = self._combined(step, with_columns(plan, step.left_columns), right)
         return plan
 
     def _combined(self, relation: tree.SetOperation, left: Node, right: Node) -> Node:
         rows, cost = max(left.rows + right.rows, 1.0), left.cost + right.cost
-        if _appends(relation):
+        if _is_union_all(relation):
             parts: list[Node] = []
             for part in (left, right):
                 if isinstance(part, nodes.Append) and not part.keys:  # its empty inputs are already removed
@@ -337,7 +337,7 @@ class Builder:
             first, *others = parts or [left]
             if not others:
                 pairs = zip(relation.columns, first.columns, strict=True)
-                return steps.projected(first, [(made, tree.ColumnRef(column, 0)) for made, column in pairs])
+                return steps.projected(first, [(output, tree.ColumnRef(column, 0)) for output, column in pairs])
             return nodes.Append(
                 columns=relation.columns, rows=rows, startup=first.startup, cost=cost, inputs=tuple(parts)
             )
@@ -357,8 +357,8 @@ class Builder:
     def _cte_scan(self, scan: tree.CteScan) -> Node:
         label, columns, rows = self._ctes[scan.name]
         offsets = {column: offset for offset, column in enumerate(columns)}
-        for own, source in scan.columns:
-            self.estimates.alias(own, tree.ColumnRef(source, 0))
+        for column_id, source in scan.columns:
+            self.estimates.alias(column_id, tree.ColumnRef(source, 0))
         return nodes.CteScan(
             columns=tuple(column for column, _ in scan.columns),
             rows=rows,
@@ -380,18 +380,18 @@ class Builder:
         """Plan a WITH query, and register it for the scans that read it."""
         if cte.recursive is not None:
             base, step, union_all = cte.recursive
-            first = with_columns(self.build(base), cte.columns)
-            self._ctes[cte.name] = (cte.label, cte.columns, max(first.rows, 2.0))
-            again = with_columns(self.build(step), cte.step_columns)
-            self._ctes[cte.name] = (cte.label, cte.columns, first.rows + again.rows * _RECURSIONS)
-            return nodes.CtePlan(cte.name, cte.label, first, again, union_all, cte.types, orders=cte.orders)
+            base_plan = with_columns(self.build(base), cte.columns)
+            self._ctes[cte.name] = (cte.label, cte.columns, max(base_plan.rows, 2.0))
+            step_plan = with_columns(self.build(step), cte.step_columns)
+            self._ctes[cte.name] = (cte.label, cte.columns, base_plan.rows + step_plan.rows * _RECURSIONS)
+            return nodes.CtePlan(cte.name, cte.label, base_plan, step_plan, union_all, cte.types, orders=cte.orders)
         if isinstance(cte.query, tree.Change):
             plan = self.change(cte.query)
             self._ctes[cte.name] = (cte.label, cte.columns or plan.columns, plan.rows)
             return nodes.CtePlan(cte.name, cte.label, plan, modifies=True)
         plan = with_columns(self.build(cte.query), cte.columns)
         if effects := effects_in(self._context(), cte.query):
-            self._acting[cte.name] = effects
+            self._cte_effects[cte.name] = effects
         self._ctes[cte.name] = (cte.label, cte.columns, max(plan.rows, 1.0))
         return nodes.CtePlan(cte.name, cte.label, plan)
 
@@ -409,7 +409,7 @@ class Builder:
         relation = apply_rules(relation, self._scope)
         self.estimates.note(relation)
         self.relations.append(relation)
-        self._effort += _EFFORT_OF_SCAN * sum(isinstance(node, tree.Scan) for node in walk.nodes(relation))
+        self._budget += _BUDGET_PER_SCAN * sum(isinstance(node, tree.Scan) for node in walk.nodes(relation))
         return relation
 
     def root(self, relation: Relation) -> Node:
@@ -421,7 +421,7 @@ class Builder:
     ) -> tree.Insert | tree.Update | tree.Delete:
         """Apply the rules that involve both the source of a data-modifying statement and its other clauses."""
         if isinstance(bound, tree.Insert):
-            return in_order_of_columns(bound, self.ids, of_merge=of_merge)
+            return in_column_order(bound, self.ids, of_merge=of_merge)
         if "inline_with" not in self._off:
             bound = replace(bound, source=inline_with(bound.source, self._scope.statement))
         source, outputs = source_without_outputs(bound)
@@ -464,7 +464,7 @@ class Builder:
             insert = nodes.Insert(
                 columns=columns,
                 rows=source.rows,
-                cost=source.cost + source.rows * _WRITE,
+                cost=source.cost + source.rows * _WRITE_COST,
                 statement=bound,
                 source=source,
                 change=change,
@@ -478,7 +478,7 @@ class Builder:
             return nodes.Update(
                 columns=columns,
                 rows=source.rows,
-                cost=source.cost + source.rows * _WRITE,
+                cost=source.cost + source.rows * _WRITE_COST,
                 statement=bound,
                 source=source,
                 change=change,
@@ -491,7 +491,7 @@ class Builder:
         return nodes.Delete(
             columns=columns,
             rows=source.rows,
-            cost=source.cost + source.rows * _WRITE,
+            cost=source.cost + source.rows * _WRITE_COST,
             statement=bound,
             source=source,
             change=change,
@@ -501,5 +501,5 @@ class Builder:
         )
 
 
-def _appends(relation: tree.SetOperation) -> bool:
+def _is_union_all(relation: tree.SetOperation) -> bool:
     return relation.op.lower() == "union" and relation.all

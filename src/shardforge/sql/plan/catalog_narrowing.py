@@ -29,32 +29,32 @@ def _own(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
     return (found.table.id if isinstance(found, IndexRelation) else found.id,)
 
 
-def _commented(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
+def _by_commented_oid(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     """Like `_own`, but the oid may also belong to another commented object, such as a constraint."""
     return _own(snapshot, oid) or None
 
 
-def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
+def _by_referenced_oid(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     """Find the table that has this oid, or an index with this oid, and the tables whose foreign keys reference it."""
     if not oid:  # matches all constraints that reference nothing
         return None
-    own = tuple(_own(snapshot, oid))
-    table = snapshot.table_by_id(own[0]) if own else None
-    return own if table is None else (*own, *table.referenced_by)
+    relations = tuple(_own(snapshot, oid))
+    table = snapshot.table_by_id(relations[0]) if relations else None
+    return relations if table is None else (*relations, *table.referenced_by)
 
 
-def _of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
+def _by_type_oid(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
     """Find the relation whose row type, or array of that row type, has this oid."""
     found = snapshot.parts.row_types.get(oid) if oid >= FIRST_USER_OID else None
     return () if found is None else (found.id,)
 
 
-def _of_domain(_snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
+def _by_domain_oid(_snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     """Match no relation for a nonzero domain oid, because a relation's constraints have the domain oid 0."""
     return () if oid else None
 
 
-def _with_rows_of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
+def _by_reltype(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
     if not oid:  # indexes and sequences have no row type
         return None
     found = snapshot.row_type(oid) if oid >= FIRST_USER_OID else None
@@ -67,7 +67,7 @@ def _named(snapshot: CatalogSnapshot, name: str, schemas: Iterable[int] | None =
     return {oid for relation in found if relation is not None for oid in _own(snapshot, relation.id)}
 
 
-def _of_schemas(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
+def _by_schema(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
     """Match no relation. The rows describe schemas or their types or routines, narrowed by `VirtualContext.wanted`."""
     return ()
 
@@ -81,26 +81,26 @@ _BY_PREFIX: Final = {
     "view": "view_column_usage view_table_usage",
 }
 """The views of information_schema, grouped by the prefix of the columns that name a row's relation and its schema."""
-_OF_ROUTINES: Final = """
+_ROUTINE_VIEWS: Final = """
     role_routine_grants routine_column_usage routine_privileges routine_sequence_usage routine_table_usage routines
 """
-_NAMED: Final[dict[str, Finder]] = {"table_name": _named}
+_BY_TABLE_NAME: Final[dict[str, Finder]] = {"table_name": _named}
 FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_attrdef": {"adrelid": _own},
     "pg_catalog.pg_attribute": {"attrelid": _own},
-    "pg_catalog.pg_class": {"oid": _own, "relname": _named, "reltype": _with_rows_of_type},
+    "pg_catalog.pg_class": {"oid": _own, "relname": _named, "reltype": _by_reltype},
     "pg_catalog.pg_constraint": {
         "conrelid": _own,
-        "confrelid": _referring,
-        "conindid": _referring,
-        "contypid": _of_domain,
+        "confrelid": _by_referenced_oid,
+        "conindid": _by_referenced_oid,
+        "contypid": _by_domain_oid,
     },
-    "pg_catalog.pg_description": {"objoid": _commented},
+    "pg_catalog.pg_description": {"objoid": _by_commented_oid},
     "pg_catalog.pg_index": {"indrelid": _own, "indexrelid": _own},
     "pg_catalog.pg_indexes": {"tablename": _named, "indexname": _named},
     "pg_catalog.pg_inherits": {"inhrelid": _own},
     "pg_catalog.pg_matviews": {"matviewname": _named},
-    "pg_catalog.pg_namespace": {"oid": _of_schemas, "nspname": _of_schemas},
+    "pg_catalog.pg_namespace": {"oid": _by_schema, "nspname": _by_schema},
     "pg_catalog.pg_partitioned_table": {"partrelid": _own},
     "pg_catalog.pg_policies": {"tablename": _named},
     "pg_catalog.pg_policy": {"polrelid": _own},
@@ -116,7 +116,7 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
     "pg_catalog.pg_stats": {"tablename": _named},
     "pg_catalog.pg_tables": {"tablename": _named},
     "pg_catalog.pg_trigger": {"tgrelid": _own},
-    "pg_catalog.pg_type": {"oid": _of_type},
+    "pg_catalog.pg_type": {"oid": _by_type_oid},
     "pg_catalog.pg_views": {"viewname": _named},
     **{
         f"information_schema.{view}": {f"{prefix}_name": _named}
@@ -124,18 +124,18 @@ FINDERS: Final[dict[str, dict[str, Finder]]] = {
         for view in views.split()
     },
     **{
-        f"information_schema.{view}": dict.fromkeys(("routine_schema", "specific_schema"), _of_schemas)
-        for view in _OF_ROUTINES.split()
+        f"information_schema.{view}": dict.fromkeys(("routine_schema", "specific_schema"), _by_schema)
+        for view in _ROUTINE_VIEWS.split()
     },
-    "information_schema.domain_constraints": dict.fromkeys(("constraint_schema", "domain_schema"), _of_schemas),
-    "information_schema.domains": {"domain_schema": _of_schemas},
-    "information_schema.key_column_usage": _NAMED,
-    "information_schema.parameters": {"specific_schema": _of_schemas},
-    "information_schema.schemata": {"schema_name": _of_schemas},
-    "information_schema.table_constraints": _NAMED,
+    "information_schema.domain_constraints": dict.fromkeys(("constraint_schema", "domain_schema"), _by_schema),
+    "information_schema.domains": {"domain_schema": _by_schema},
+    "information_schema.key_column_usage": _BY_TABLE_NAME,
+    "information_schema.parameters": {"specific_schema": _by_schema},
+    "information_schema.schemata": {"schema_name": _by_schema},
+    "information_schema.table_constraints": _BY_TABLE_NAME,
     "information_schema.triggered_update_columns": {"event_object_table": _named},
     "information_schema.triggers": {"event_object_table": _named},
-    "information_schema.user_defined_types": {"user_defined_type_schema": _of_schemas},
+    "information_schema.user_defined_types": {"user_defined_type_schema": _by_schema},
 }
 """The finders, by catalog table and column."""
 
@@ -166,7 +166,7 @@ SCHEMA_COLUMNS: Final[dict[str, tuple[str, ...]]] = {
 }
 """The columns that hold the schema name or schema oid of the relation that a row describes."""
 
-VISIBLE: Final[dict[str, Finder]] = {"pg_table_is_visible": _own, "pg_type_is_visible": _of_type}
+VISIBLE: Final[dict[str, Finder]] = {"pg_table_is_visible": _own, "pg_type_is_visible": _by_type_oid}
 """Functions that are true only for relations in the search path.
 
 Such a call narrows a scan to those schemas if its argument is a column that has the finder listed here.
@@ -191,7 +191,7 @@ KEYS: Final = frozenset(
 
 def lists_schemas(finder: Finder | None) -> bool:
     """Whether a finder's column names the schema that a row describes."""
-    return finder is _of_schemas
+    return finder is _by_schema
 
 
 def schemas_with(snapshot: CatalogSnapshot, values: Iterable[Any]) -> set[int]:
@@ -216,8 +216,8 @@ def relations_with(
     for value in values:
         if value is None:
             continue
-        some = _named(snapshot, value, schemas) if finder is _named else finder(snapshot, value)
-        if some is None:
+        matching = _named(snapshot, value, schemas) if finder is _named else finder(snapshot, value)
+        if matching is None:
             return None
-        found.update(some)
+        found.update(matching)
     return found

@@ -63,7 +63,7 @@ def _passing_nulls(change: TableChange, bound: tree.Insert | tree.Update) -> Tab
     return change.passing_nulls(by_name(bound), by_name(bound.conflict if isinstance(bound, tree.Insert) else None))
 
 
-def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
+def _assigned_columns(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
     if isinstance(bound, tree.Insert):
         assignments = (bound.conflict and bound.conflict.assignments) or ()
         return frozenset(bound.targets).union(attnum for attnum, _ in assignments)
@@ -92,7 +92,7 @@ class ChangePlanner:
 
     def of_statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> TableChange:
         """Build the change for a statement's target table. The statement's expressions are already bound."""
-        table, kept = self._acting(bound.table), self._changed.get(bound.table.id)
+        table, kept = self._with_active_triggers(bound.table), self._changed.get(bound.table.id)
         generated: tuple[tuple[int, Expression], ...] = ()
         checks: tuple[tuple[str, Expression], ...] = ()
         if not isinstance(bound, tree.Delete):
@@ -111,7 +111,7 @@ class ChangePlanner:
             domains=() if isinstance(bound, tree.Insert) and bound.fills else self.domains(table, bound.row),
             within=self.within(table),
             partitions=self._partitions(table, kept),
-            given=_given(bound),
+            given=_assigned_columns(bound),
             published_in=self._published_in(table),
             trigger_conditions=self._trigger_conditions(table),
         )
@@ -161,21 +161,21 @@ class ChangePlanner:
 
     def _link(self, first: TableChange) -> None:
         """Fill in the incoming foreign keys of a change and of all changes reachable from it. There may be cycles."""
-        waiting = [first]
-        while waiting:
-            change = waiting.pop()
+        pending = [first]
+        while pending:
+            change = pending.pop()
             if id(change) not in self._linked:
                 self._linked[id(change)] = change
                 change.referencing.extend(self._referencing(change.table))
-                waiting += [referencing.change for referencing in change.referencing]
-                waiting += () if change.partitions is None else change.partitions.changes.values()
+                pending += [referencing.change for referencing in change.referencing]
+                pending += () if change.partitions is None else change.partitions.changes.values()
 
     def _of_table(self, table: Table, kept: Kept | None = None) -> TableChange:
         is_complete = kept is None or table.partitioning is None
         found = self._tables.get(table.id) if is_complete else None
         if found is not None:
             return found
-        table = self._acting(table)
+        table = self._with_active_triggers(table)
         environment = BindEnvironment(catalog=self._catalog, search_path=("public",))
 
         def bound(text: str) -> Expression:
@@ -215,7 +215,7 @@ class ChangePlanner:
             self._tables[table.id] = change
         return change
 
-    def _acting(self, table: Table) -> Table:
+    def _with_active_triggers(self, table: Table) -> Table:
         """Return the table with only those triggers and foreign keys enabled that fire in this session."""
         table = with_stale_constraints(self._catalog, table)
         if not self._replica or not (table.triggers or table.foreign_keys or table.referenced_by or table.bound):
@@ -226,15 +226,15 @@ class ChangePlanner:
     def within(self, table: Table) -> tuple[Membership, ...]:
         """Return a partition's constraints, one for each level of partitioning above it."""
         found: list[Membership] = []
-        below, names = table, {column.id: column.id for column in table.columns}
-        while below.bound is not None:
-            above = self._catalog.table_by_id(below.bound.parent)
-            assert above is not None, "a partition's table exists while it does"
-            own = attnums_in(above, below)
-            names = {attnum: names[own[attnum]] for attnum in own if own[attnum] in names}
-            key = tuple(self._renamed(value, names) for value in self._key(above))
-            found.append(Membership(partition_map(self._catalog, above), below.id, key))
-            below = above
+        child, names = table, {column.id: column.id for column in table.columns}
+        while child.bound is not None:
+            parent = self._catalog.table_by_id(child.bound.parent)
+            assert parent is not None, "a partition's table exists while it does"
+            child_attnums = attnums_in(parent, child)
+            names = {attnum: names[child_attnums[attnum]] for attnum in child_attnums if child_attnums[attnum] in names}
+            key = tuple(self._renamed(value, names) for value in self._key(parent))
+            found.append(Membership(partition_map(self._catalog, parent), child.id, key))
+            child = parent
         return tuple(found)
 
     def _referenced(self, key: ForeignKey, target: Table) -> Referenced:
@@ -247,8 +247,8 @@ class ChangePlanner:
         def change(node: Any) -> Any:
             return replace(node, column=ColumnId(names[node.column])) if isinstance(node, tree.ColumnRef) else None
 
-        made: Expression = walk.rewrite(value, change)
-        return made
+        result: Expression = walk.rewrite(value, change)
+        return result
 
     def _key(self, table: Table) -> tuple[Expression, ...]:
         """Bind the arguments of `PartitionMap.find`, with attnums as column ids."""
@@ -309,17 +309,17 @@ class ChangePlanner:
     def _referencing(self, table: Table) -> list[Referencing]:
         """Return the foreign keys that reference a table or its partition ancestors, in creation order."""
         found = []
-        whole, names = table, {column.id: column.id for column in table.columns}
+        ancestor, names = table, {column.id: column.id for column in table.columns}
         while True:
-            for source, key in () if table.foreign_keys_off else self._keys_to(whole):
+            for source, key in () if table.foreign_keys_off else self._keys_to(ancestor):
                 own = replace_struct(key, target=table.id, target_columns=tuple(names[a] for a in key.target_columns))
-                target = self._referenced(key, whole)
+                target = self._referenced(key, ancestor)
                 found.append(Referencing(own, self._of_table(source), target))
-            above = None if whole.bound is None else self._catalog.table_by_id(whole.bound.parent)
-            if above is None:
+            parent = None if ancestor.bound is None else self._catalog.table_by_id(ancestor.bound.parent)
+            if parent is None:
                 return sorted(found, key=lambda referencing: referencing.key.oid)
-            names = {attnum: names[own] for attnum, own in attnums_in(above, whole).items() if own in names}
-            whole = above
+            names = {attnum: names[own] for attnum, own in attnums_in(parent, ancestor).items() if own in names}
+            ancestor = parent
 
     def _keys_to(self, table: Table) -> Iterator[tuple[Table, ForeignKey]]:
         """Yield (referencing table, foreign key) for each enforced key that references `table`.
@@ -329,8 +329,8 @@ class ChangePlanner:
         for oid in table.referenced_by:
             source = self._catalog.table_by_id(oid)
             if source is not None:
-                above = None if source.bound is None else self._catalog.table_by_id(source.bound.parent)
-                inherited = () if above is None else [key.oid for key in above.foreign_keys]
+                parent = None if source.bound is None else self._catalog.table_by_id(source.bound.parent)
+                inherited = () if parent is None else [key.oid for key in parent.foreign_keys]
                 keys = (key for key in source.foreign_keys if key.target == table.id and key.parent not in inherited)
                 yield from ((source, key) for key in keys if key.enforced)
 
@@ -347,16 +347,16 @@ def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Refe
     if target.partitioning is None:
         return Referenced(key, target, index)
     target.partitioning.check_referable()
-    places = {attnum: place for place, attnum in enumerate(key.target_columns)}
-    order = tuple(places[part.column_id] for part in target.partitioning.columns)
+    positions = {attnum: position for position, attnum in enumerate(key.target_columns)}
+    order = tuple(positions[part.column_id] for part in target.partitioning.columns)
     return Referenced(key, target, index, ReferencedParts(partition_map(catalog, target), order))
 
 
-def referenced_partition(catalog: CatalogSnapshot, whole: Referenced, partition: Table) -> Referenced:
+def referenced_partition(catalog: CatalogSnapshot, parent: Referenced, partition: Table) -> Referenced:
     """Resolve the target of a foreign key within one partition of the referenced table."""
-    names = attnums_in(whole.target, partition)
-    columns = tuple(names[attnum] for attnum in whole.key.target_columns)
-    return referenced(catalog, replace_struct(whole.key, target=partition.id, target_columns=columns), partition)
+    attnum_map = attnums_in(parent.target, partition)
+    columns = tuple(attnum_map[attnum] for attnum in parent.key.target_columns)
+    return referenced(catalog, replace_struct(parent.key, target=partition.id, target_columns=columns), partition)
 
 
 def _unique_index(target: Table, key: ForeignKey) -> Index:
@@ -364,10 +364,10 @@ def _unique_index(target: Table, key: ForeignKey) -> Index:
 
     Prefer the columns' collations, then a built index.
     """
-    wanted = set(key.target_columns)
+    key_columns = set(key.target_columns)
     found = [
         index
         for index in target.indexes
-        if index.unique and index.predicate is None and {part.column_id for part in index.columns} == wanted
+        if index.unique and index.predicate is None and {part.column_id for part in index.columns} == key_columns
     ]
     return min(found, key=lambda index: (any(part.collation for part in index.columns), index.state != "public"))

@@ -15,7 +15,7 @@ from shardforge.sql.bind.effects import observable, sees
 from shardforge.sql.plan.logical import ColumnIds
 
 
-def in_order_of_columns(insert: tree.Insert, ids: ColumnIds, *, of_merge: bool) -> tree.Insert:
+def in_column_order(insert: tree.Insert, ids: ColumnIds, *, of_merge: bool) -> tree.Insert:
     """Merge the defaults into the values, if a value has a side effect or can observe that of a default."""
     source = insert.source
     if isinstance(source, tree.Values) and len(source.rows) == 1:

@@ -147,7 +147,7 @@ def is_silent_value(part: Any) -> bool:
     return (row is not None and row.prosrc in _SILENT) or constant_of(part) is not None
 
 
-def tells_equals_apart(condition: Expression, columns: Collection[ColumnId]) -> bool:
+def distinguishes_equals(condition: Expression, columns: Collection[ColumnId]) -> bool:
     """Whether a condition can distinguish equal values of one of `columns`, as `n::text = '1.0'` does."""
     parts: Sequence[Expression]
     match condition:
@@ -163,11 +163,11 @@ def tells_equals_apart(condition: Expression, columns: Collection[ColumnId]) -> 
             parts = (arg,)
         case _:
             used = (node for node in walk.nodes(condition) if isinstance(node, tree.ColumnRef))
-            return any(column.column in columns and not _equals_are_alike(column) for column in used)
-    return any(tells_equals_apart(part, columns) for part in parts if not isinstance(part, tree.ColumnRef))
+            return any(column.column in columns and not _equals_are_identical(column) for column in used)
+    return any(distinguishes_equals(part, columns) for part in parts if not isinstance(part, tree.ColumnRef))
 
 
-def _equals_are_alike(column: tree.ColumnRef) -> bool:
+def _equals_are_identical(column: tree.ColumnRef) -> bool:
     kind = kind_of(element_of(column.type) or column.type)
     return kind in _ALIKE or (kind in _PADDED and column.typmod >= 0)
 

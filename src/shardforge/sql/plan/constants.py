@@ -30,7 +30,7 @@ from shardforge.sql.types.registry import coercion
 
 _VARIES: Final = object()
 """Marks a value that is not constant: it depends on a column, or must be computed during execution."""
-_UNSURE: Final = object()
+_MAYBE_FOLDED: Final = object()
 """Marks a value that PostgreSQL may or may not fold to a constant."""
 
 _SMALL: Final = frozenset(
@@ -58,11 +58,11 @@ def _function(call: tree.Call) -> Callable[..., Any] | None:
     """Return the implementation of a call if it is cheap and depends only on its arguments, otherwise None."""
     if call.volatile != "i" or call.retset or call.spread or call.proc >= FIRST_USER_OID or call.type not in _SMALL:
         return None
-    return _quick_function(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
+    return _cheap_function(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
 @cache
-def _quick_function(proc: int, types: tuple[int, ...], result: int) -> Callable[..., Any] | None:
+def _cheap_function(proc: int, types: tuple[int, ...], result: int) -> Callable[..., Any] | None:
     row = pgdata.proc_by_oid(proc)
     assert row is not None, "the binder took the function from pg_proc"
     if row.prosrc in _SLOW or not (row.prosrc in _COMPARISONS or _SMALL.issuperset(types)):
@@ -102,7 +102,7 @@ def _is_constant(part: Any, found: list[tree.Call]) -> bool:
     else:
         inner = part if names is None else [getattr(part, name) for name in names]
     constant = [
-        item for some in parts(inner) for item in some if type(item) not in walk.ENDS and _is_constant(item, found)
+        item for chunk in parts(inner) for item in chunk if type(item) not in walk.ENDS and _is_constant(item, found)
     ]
     if not constant and inner:
         return False
@@ -114,7 +114,7 @@ def _is_constant(part: Any, found: list[tree.Call]) -> bool:
         return False  # `with_constants` folds it to NULL
     if isinstance(part, tree.Call) and len(constant) == len(part.args) and _function(part) is not None:
         return True
-    found += [call for some in parts(constant) for call in some if type(call) is tree.Call and _has_param(call)]
+    found += [call for chunk in parts(constant) for call in chunk if type(call) is tree.Call and _has_param(call)]
     return False
 
 
@@ -149,7 +149,7 @@ def constant_of(expression: Expression) -> tree.Const | None:
     return tree.Const(value, expression.type, expression.typmod) if _state(value) is None else None
 
 
-def fails_when_planned(expressions: tuple[Expression, ...]) -> bool:
+def fails_when_folded(expressions: tuple[Expression, ...]) -> bool:
     """Whether a constant subexpression raises an error, which may fail a statement before it runs."""
     try:
         _Planning(expressions).look()
@@ -163,7 +163,7 @@ class GivenConstants:
 
     def __init__(self, bound: tree.BoundStatement) -> None:
         self._bound = bound
-        self._calls = [_computed(call) for some in parts(constant_calls(bound)) for call in some]
+        self._calls = [_compile_call(call) for chunk in parts(constant_calls(bound)) for call in chunk]
 
     def __bool__(self) -> bool:
         return bool(self._calls)
@@ -171,14 +171,14 @@ class GivenConstants:
     def check(self, params: Sequence[Any]) -> None:
         """Raise the error, if any, that PostgreSQL raises for these parameters before it reads any rows."""
         try:
-            for some in parts(self._calls):
-                for compute in some:
+            for chunk in parts(self._calls):
+                for compute in chunk:
                     compute(params)
         except DatabaseError:
             _Planning(self._bound, params).look()  # raises unless a CASE or an AND skips the failing call
 
 
-def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
+def _compile_call(part: Any) -> Callable[[Sequence[Any]], Any]:
     """Compile a constant call, or an argument of one, into a function of the parameters."""
     if isinstance(part, tree.Const):
         value = part.value
@@ -188,7 +188,7 @@ def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
         return lambda params: params[index]
     function = _function(part)
     assert function is not None, "`constant_calls` returns only calls that can be folded"
-    args, strict = [_computed(arg) for arg in part.args], part.strict
+    args, strict = [_compile_call(arg) for arg in part.args], part.strict
 
     def compute(params: Sequence[Any]) -> Any:
         values = [arg(params) for arg in args]
@@ -294,7 +294,7 @@ class _Planning:
     # ---- expressions -----------------------------------------------------------------------------
 
     def value(self, expression: Any) -> Any:
-        """Return an expression's constant value, _VARIES or _UNSURE. Propagates any error from evaluating it."""
+        """Return an expression's constant value, _VARIES or _MAYBE_FOLDED. Propagates any error from evaluating it."""
         yield_point()
         match expression:
             case tree.Const(value=value):
@@ -302,9 +302,9 @@ class _Planning:
             case tree.ColumnRef(column=column):
                 return self._column(column)
             case tree.Param(index=index):
-                return _UNSURE if self._params is None else self._params[index]
+                return _MAYBE_FOLDED if self._params is None else self._params[index]
             case tree.Placeholder():
-                return _UNSURE
+                return _MAYBE_FOLDED
             case tree.Relabel(arg=arg):
                 return self.value(arg)
             case tree.Call():
@@ -313,7 +313,7 @@ class _Planning:
                 return self._cut(expression, self.value(arg))
             case tree.BoolOp(op="not", args=(arg,)):
                 value = self.value(arg)
-                return value if value in (None, _VARIES, _UNSURE) else not value
+                return value if value in (None, _VARIES, _MAYBE_FOLDED) else not value
             case tree.BoolOp(op=op, args=args):
                 return self._decided(args, decides=op == "or")
             case tree.Case():
@@ -322,14 +322,14 @@ class _Planning:
                 return self._coalesce(args)
             case tree.NullTest(arg=arg, negated=negated, row=False):
                 value = self.value(arg)
-                return value if value in (_VARIES, _UNSURE) else (value is None) != negated
+                return value if value in (_VARIES, _MAYBE_FOLDED) else (value is None) != negated
             case tree.Subquery(kind=kind, query=query):
                 self._part(query.root if kind == "exists" else query)
                 return _VARIES
         return self._other(expression)
 
     def _column(self, column: ColumnId) -> Any:
-        """Return _VARIES for a table column, and _UNSURE for any other column.
+        """Return _VARIES for a table column, and _MAYBE_FOLDED for any other column.
 
         PostgreSQL may pull a subquery up, which makes its constants visible to the outer query.
         """
@@ -338,9 +338,9 @@ class _Planning:
             if source is None:
                 return _VARIES
             if not isinstance(source, tree.ColumnRef):
-                return _UNSURE
+                return _MAYBE_FOLDED
             column = source.column
-        return _UNSURE
+        return _MAYBE_FOLDED
 
     def _call(self, call: tree.Call) -> Any:
         values = [self.value(arg) for arg in call.args]
@@ -350,8 +350,8 @@ class _Planning:
             return None
         if _VARIES in map(_state, values) or call.volatile != "i":
             return _VARIES
-        function = None if _UNSURE in map(_state, values) else _function(call)
-        return _UNSURE if function is None else function(*values)
+        function = None if _MAYBE_FOLDED in map(_state, values) else _function(call)
+        return _MAYBE_FOLDED if function is None else function(*values)
 
     def _cut(self, expression: tree.LengthCoercion, value: Any) -> Any:
         if value is None or _state(value) is not None:
@@ -364,7 +364,7 @@ class _Planning:
         found: Any = not decides
         for arg in args:
             value = self.value(arg)
-            if value is decides or value is _UNSURE:
+            if value is decides or value is _MAYBE_FOLDED:
                 return value
             if value is _VARIES or (value is None and found is not _VARIES):
                 found = value
@@ -374,8 +374,8 @@ class _Planning:
         varies = False
         for condition, result in case.whens:
             value = self.value(condition)
-            if value is _UNSURE:
-                return _UNSURE
+            if value is _MAYBE_FOLDED:
+                return _MAYBE_FOLDED
             if value is None or value is False:
                 continue
             outcome = self.value(result)
@@ -389,8 +389,8 @@ class _Planning:
         varies = False
         for arg in args:
             value = self.value(arg)
-            if value is _UNSURE:
-                return _UNSURE
+            if value is _MAYBE_FOLDED:
+                return _MAYBE_FOLDED
             if value is _VARIES:
                 varies = True
             elif value is not None:
@@ -409,9 +409,9 @@ class _Planning:
                     found.append(self.value(item))
                 elif type(item) is tuple:
                     self._part(item)
-        return _VARIES if _VARIES in map(_state, found) else _UNSURE
+        return _VARIES if _VARIES in map(_state, found) else _MAYBE_FOLDED
 
 
 def _state(value: Any) -> Any:
-    """Return _VARIES or _UNSURE unchanged, and None for a constant."""
-    return value if value is _VARIES or value is _UNSURE else None
+    """Return _VARIES or _MAYBE_FOLDED unchanged, and None for a constant."""
+    return value if value is _VARIES or value is _MAYBE_FOLDED else None

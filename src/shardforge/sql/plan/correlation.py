@@ -27,7 +27,7 @@ from shardforge.sql.plan.logical import (
     free_columns,
     is_pure,
     is_repeatable,
-    passing_on,
+    pass_through,
     with_conditions,
 )
 
@@ -96,12 +96,12 @@ class _Lifting:
             case tree.Join():
                 return self._join(relation)
             case Apply(subquery=subquery) | Parameter(subquery=subquery) if not self._is_correlated(subquery):
-                return self._through(relation)
+                return self._lift_through(relation)
             case tree.AllowedRows():
-                return self._through(relation)
+                return self._lift_through(relation)
         return None
 
-    def _through(self, relation: Relation) -> Lifted | None:
+    def _lift_through(self, relation: Relation) -> Lifted | None:
         below = self.of(relation.input)
         return None if below is None else below._replace(relation=replace(relation, input=below.relation))
 
@@ -110,18 +110,18 @@ class _Lifting:
         if below is None:
             return None
         wanted = walk.references(below.conditions) & set(columns_of(below.relation)) - set(columns_of(project))
-        return below._replace(relation=tree.Project(below.relation, project.outputs + passing_on(sorted(wanted))))
+        return below._replace(relation=tree.Project(below.relation, project.outputs + pass_through(sorted(wanted))))
 
-    def _parted(self, condition: Expression | None) -> tuple[list[Expression], list[Expression]] | None:
+    def _split_condition(self, condition: Expression | None) -> tuple[list[Expression], list[Expression]] | None:
         """Split a condition into local and lifted conjuncts. Returns None if a correlated one cannot be lifted."""
-        lifted, own = walk.partition(walk.conjuncts(condition), self._is_correlated)
-        return None if any(walk.is_volatile(part) or walk.has(part, LazyColumn) for part in lifted) else (own, lifted)
+        lifted, local = walk.partition(walk.conjuncts(condition), self._is_correlated)
+        return None if any(walk.is_volatile(part) or walk.has(part, LazyColumn) for part in lifted) else (local, lifted)
 
     def _filtered(self, below: Lifted, condition: Expression) -> Lifted | None:
-        parted = self._parted(condition)
-        if parted is None:
+        split = self._split_condition(condition)
+        if split is None:
             return None
-        return Lifted(with_conditions(below.relation, parted[0]), (*below.conditions, *parted[1]), below.beside)
+        return Lifted(with_conditions(below.relation, split[0]), (*below.conditions, *split[1]), below.beside)
 
     def _is_about_outer_row(self, join: tree.Join) -> bool:
         """Whether a join's right side and condition depend only on the outer row, and not on the join's left input."""
@@ -140,11 +140,11 @@ class _Lifting:
             return left._replace(beside=(*left.beside, join))
         if join.kind in ("left", "anti"):  # whether a row has a match would depend on the outer row
             return None
-        right, parted = self.of(join.right), self._parted(join.condition)
-        if right is None or parted is None:
+        right, split = self.of(join.right), self._split_condition(join.condition)
+        if right is None or split is None:
             return None
         if not set(columns_of(left.relation)).isdisjoint(columns_of(right.relation)):  # two copies of one subquery
             return None
         # A semi join becomes an inner one, because the lifted conditions need the columns of its right side.
-        joined = tree.Join("inner", left.relation, right.relation, walk.conjunction(parted[0]), join.lateral)
-        return Lifted(joined, (*left.conditions, *right.conditions, *parted[1]), left.beside + right.beside)
+        joined = tree.Join("inner", left.relation, right.relation, walk.conjunction(split[0]), join.lateral)
+        return Lifted(joined, (*left.conditions, *right.conditions, *split[1]), left.beside + right.beside)

@@ -37,5 +37,5 @@ def counterpart(arg: Expression, target: int, want: str) -> Expression:
     """Convert `arg`, a date, a timestamp or an array of them, for comparison with keys of type `target`."""
     many = is_array(arg.type)
     source = type_by_oid(arg.type).element if many else arg.type
-    made = type_by_oid(target).array if many or want == "any" else target
-    return cast("Expression", Counterpart(arg, source, target, want, made))
+    result_type = type_by_oid(target).array if many or want == "any" else target
+    return cast("Expression", Counterpart(arg, source, target, want, result_type))

@@ -16,9 +16,9 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of
-from shardforge.sql.plan.uniqueness import has_one_partner
+from shardforge.sql.plan.uniqueness import has_at_most_one_match
 
-_PASSING = (tree.Filter, tree.AllowedRows, tree.Sort, tree.Limit, tree.Distinct, tree.Window, Apply, Parameter)
+_PASS_THROUGH = (tree.Filter, tree.AllowedRows, tree.Sort, tree.Limit, tree.Distinct, tree.Window, Apply, Parameter)
 
 
 def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
@@ -29,11 +29,11 @@ def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
     plain = {column: value.column for column, value in aggregate.keys if isinstance(value, tree.ColumnRef)}
     for table, attnums in _tables(aggregate.input):
         primary = _primary_key(table)
-        deciding = {column: attnums[source] for column, source in plain.items() if attnums.get(source) in primary}
-        if not primary or set(deciding.values()) != primary:
+        key_attnums = {column: attnums[source] for column, source in plain.items() if attnums.get(source) in primary}
+        if not primary or set(key_attnums.values()) != primary:
             continue
         for column, value in aggregate.keys:
-            if column not in deciding and not walk.is_volatile(value) and walk.references(value) <= attnums.keys():
+            if column not in key_attnums and not walk.is_volatile(value) and walk.references(value) <= attnums.keys():
                 found.add(column)
     return found
 
@@ -62,10 +62,10 @@ def _is_keyed(relation: Relation, given: set[ColumnId]) -> bool:
         case tree.Join(kind="semi" | "anti", left=left):
             return _is_keyed(left, given)
         case tree.Join(kind="inner" | "left", left=left, right=right, condition=condition):
-            return _is_keyed(left, given) and has_one_partner(right, condition)
+            return _is_keyed(left, given) and has_at_most_one_match(right, condition)
         case tree.Project(input=inner, outputs=outputs):
             return _is_keyed(inner, {v.column for c, v in outputs if c in given and isinstance(v, tree.ColumnRef)})
-    return isinstance(relation, _PASSING) and _is_keyed(relation.input, given)
+    return isinstance(relation, _PASS_THROUGH) and _is_keyed(relation.input, given)
 
 
 def _primary_key(table: Table) -> set[int]:
@@ -91,5 +91,5 @@ def _tables(relation: Relation) -> Iterator[tuple[Table, dict[ColumnId, int]]]:
             passed = [(column, value.column) for column, value in outputs if isinstance(value, tree.ColumnRef)]
             for table, attnums in _tables(inner):
                 yield table, {column: attnums[source] for column, source in passed if source in attnums}
-        case _ if isinstance(relation, _PASSING):
+        case _ if isinstance(relation, _PASS_THROUGH):
             yield from _tables(relation.input)

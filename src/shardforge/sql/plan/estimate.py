@@ -58,7 +58,7 @@ RANGE_SHARE: Final = 0.01
 SEARCH_SHARE: Final = 0.01
 """The default selectivity of a pattern match, a containment test or any other operator."""
 _LIST_SIZE: Final = 10.0
-_PRESENT_MIN: Final = 0.01
+_NON_NULL_MIN: Final = 0.01
 """The minimum fraction of join keys assumed to be non-NULL. A new column may have been filled since the last sample."""
 _NULL_SHARE: Final = 0.05
 _WIDTH: Final = 32
@@ -93,10 +93,10 @@ class Estimates:
 
         `tables` maps the oid of a planned table to its replacement, whose statistics the copy uses instead.
         """
-        made = Estimates(None)
-        made._sources = self._sources
-        made._kept = self._kept | {oid: statistics.of(table) for oid, table in tables.items()}
-        return made
+        estimates = Estimates(None)
+        estimates._sources = self._sources
+        estimates._kept = self._kept | {oid: statistics.of(table) for oid, table in tables.items()}
+        return estimates
 
     def note(self, relation: Relation) -> None:
         """Record the table column from which each column of a relation originates."""
@@ -140,15 +140,15 @@ class Estimates:
         """Whether a sample has found rows in the table. If not, a recent load may have added any number."""
         return self._counted_rows(table) > 0
 
-    def _of_table(self, table: Table) -> TableStatistics | None:
+    def _table_statistics(self, table: Table) -> TableStatistics | None:
         return self._kept[table.id] if self._catalog is None else self._catalog.statistics_of(table)
 
     def _counted_rows(self, table: Table) -> float:
-        statistics = self._of_table(table)
+        statistics = self._table_statistics(table)
         return table.row_estimate if statistics is None else statistics.rows
 
     def of_index(self, table: Table, index: Index) -> IndexStatistics | None:
-        statistics = self._of_table(table)
+        statistics = self._table_statistics(table)
         return None if statistics is None else statistics.indexes.get(index.id)
 
     def _source(self, expression: Expression) -> _Source | None:
@@ -167,7 +167,7 @@ class Estimates:
 
     def _statistics(self, expression: Expression) -> ColumnStatistics | None:
         source = self._source(expression)
-        statistics = None if source is None else self._of_table(source.table)
+        statistics = None if source is None else self._table_statistics(source.table)
         return None if source is None or statistics is None else statistics.columns.get(source.attnum)
 
     def distinct(self, expression: Expression) -> float:
@@ -203,19 +203,19 @@ class Estimates:
         bounds: dict[ColumnId, dict[bool, float | None]] = {}
         equal: dict[ColumnId, float] = {}
         """Equalities on one column count only once, because a second one drops either no further rows or all rows."""
-        comparisons = [self._about_column(condition) for condition in conditions]
+        comparisons = [self._column_comparison(condition) for condition in conditions]
         fixed = {c for one in comparisons if one and not walk.references(one.right) for c in walk.references(one.left)}
         for condition, comparison in zip(conditions, comparisons, strict=True):
             column = None if comparison is None else without_relabel(without_key(comparison.left)[0])
             if comparison is None or not isinstance(column, tree.ColumnRef):
                 shares.append(self._share(condition))
             elif comparison.strategy != EQUAL:
-                bounds.setdefault(column.column, {})[comparison.strategy > EQUAL] = self._behind(comparison)
+                bounds.setdefault(column.column, {})[comparison.strategy > EQUAL] = self._bound_share(comparison)
             else:
                 right = without_relabel(comparison.right)
                 known = right.column if isinstance(right, tree.ColumnRef) and right.column in fixed else column.column
                 equal[known] = max(equal.get(known, 0.0), self._share(condition))
-        return combined([*shares, *equal.values(), *(_between(list(sides.values())) for sides in bounds.values())])
+        return combined([*shares, *equal.values(), *(_range_share(list(sides.values())) for sides in bounds.values())])
 
     def _share(self, condition: Expression) -> float:
         yield_point()
@@ -240,12 +240,12 @@ class Estimates:
                 return 0.9
             case tree.RowCompare():
                 return BOUND_SHARE
-        comparison = self._about_column(condition)
+        comparison = self._column_comparison(condition)
         if comparison is not None:
             return self._equal(comparison.left, comparison.right) if comparison.strategy == EQUAL else BOUND_SHARE
         return SEARCH_SHARE if isinstance(condition, tree.Call) and len(condition.args) == 2 else 0.5
 
-    def _about_column(self, condition: Expression) -> Comparison | None:
+    def _column_comparison(self, condition: Expression) -> Comparison | None:
         """The condition as a comparison, with a table's column on the left if it has one."""
         comparison = as_comparison(condition)
         if comparison is not None and self._source(comparison.left) is None and walk.references(comparison.right):
@@ -256,8 +256,8 @@ class Estimates:
         statistics, distinct = self._statistics(column), self.distinct(column)
         if self._source(value) is not None:
             sides = (statistics, self._statistics(value))
-            present = math.prod(1.0 - side.null_share for side in sides if side is not None)
-            return max(present, _PRESENT_MIN) / max(distinct, self.distinct(value))
+            non_null = math.prod(1.0 - side.null_share for side in sides if side is not None)
+            return max(non_null, _NON_NULL_MIN) / max(distinct, self.distinct(value))
         if statistics is None:
             return 1.0 / distinct
         shares = statistics.common_shares
@@ -279,25 +279,25 @@ class Estimates:
             return min(list_size(array) / self.distinct(column), 1.0)
         return min(sum(self._equal(column, value) for value in values), 1.0)
 
-    def _behind(self, comparison: Comparison) -> float | None:
+    def _bound_share(self, comparison: Comparison) -> float | None:
         """Estimate the selectivity of a bound. Returns None if its value is unknown."""
         statistics = self._statistics(comparison.left)
         bound, order = without_key(comparison.right)
         key = None if statistics is None else _key(statistics, bound)
         if statistics is None or key is None:
             return None
-        known = statistics.common_keys + statistics.histogram_keys
+        keys = statistics.common_keys + statistics.histogram_keys
         if order and isinstance(bound, tree.Const) and (key_of := comparable(order, statistics.type_oid)):
             stored = map(
                 value_codec(statistics.type_oid).decode, statistics.common_values + statistics.histogram_values
             )
-            key, known = key_of(bound.value), tuple(key_of(value) for (value,) in stored)
-        common = zip(known, statistics.common_shares, strict=False)
-        values, histogram = 1.0 - statistics.null_share, sorted(known[len(statistics.common_shares) :])
-        rest = max(values - sum(statistics.common_shares), 0.0)
+            key, keys = key_of(bound.value), tuple(key_of(value) for (value,) in stored)
+        common = zip(keys, statistics.common_shares, strict=False)
+        non_null, histogram = 1.0 - statistics.null_share, sorted(keys[len(statistics.common_shares) :])
+        uncommon = max(non_null - sum(statistics.common_shares), 0.0)
         part = min(max(bisect_left(histogram, key) - 0.5, 0.0) / (len(histogram) - 1), 1.0) if histogram[1:] else 0.5
-        below = sum(share for other, share in common if other < key) + rest * part
-        return max(below if comparison.strategy < EQUAL else values - below, 1.0 / max(statistics.distinct, 1.0))
+        below = sum(share for other, share in common if other < key) + uncommon * part
+        return max(below if comparison.strategy < EQUAL else non_null - below, 1.0 / max(statistics.distinct, 1.0))
 
 
 def combined(shares: Iterable[float]) -> float:
@@ -312,7 +312,7 @@ def combined(shares: Iterable[float]) -> float:
     return share
 
 
-def _between(sides: Sequence[float | None]) -> float:
+def _range_share(sides: Sequence[float | None]) -> float:
     known = [side for side in sides if side is not None]
     if len(known) < len(sides):
         return BOUND_SHARE if len(sides) == 1 else RANGE_SHARE

@@ -104,10 +104,10 @@ class _Explainer:
             case nodes.Choice(plans=(first, second), budget=budget):
                 yield from (("", first), (f"Rival plan after {budget} rows", second))
             case nodes.Lead(plans=plans, counts=counts):
-                most = {count.plan: count.most for count in counts}
+                limits = {count.plan: count.most for count in counts}
                 yield "", plans[0]
                 for number, plan in enumerate(plans[1:], 1):
-                    yield f"Rival join if its first scan has up to {most[number]} rows", plan
+                    yield f"Rival join if its first scan has up to {limits[number]} rows", plan
             case nodes.Race(scan=scan, rivals=rivals, counts_first=counts_first):
                 first_rival, *later = (rival.plan for rival in rivals)
                 yield "", first_rival if counts_first else scan
@@ -183,8 +183,8 @@ class _Explainer:
             case nodes.TableScan(access=access, condition=condition):
                 if access.arms:
                     yield f"Indexes: {', '.join(dict.fromkeys(arm.index.name for arm in access.arms))}"
-                if asked := access.asked:
-                    yield f"Index Cond: {text.conjunction(asked)}"
+                if index_conditions := access.asked:
+                    yield f"Index Cond: {text.conjunction(index_conditions)}"
                 if access.within is not None:
                     yield f"Row Key Cond: {text.conjunction(access.within.asked)}"
                 if access.spans > 1:

@@ -55,13 +55,13 @@ def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
     # If a policy hides the conflicting row and the DO UPDATE condition is false, PostgreSQL skips the row without an
     # error. So a leakproof condition runs before the policy check. Any other condition could reveal the hidden row, and
     # runs after the check.
-    first, later = ((), clause.visible) if is_leakproof(clause.where) else (clause.visible, ())
+    before_where, after_where = ((), clause.visible) if is_leakproof(clause.where) else (clause.visible, ())
     return replace(
         insert,
         where=None if clause.where is None else values_plan(builder, (clause.where,)),
         assigned=values_plan(builder, tuple(value for _, value in clause.assignments)),
-        visible=tests_plan(builder, first),
-        met=tests_plan(builder, clause.met + later),
+        visible=tests_plan(builder, before_where),
+        met=tests_plan(builder, clause.met + after_where),
         updated=tests_plan(builder, clause.updated),
     )
 

@@ -35,8 +35,8 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Requir
     if "index_order" in context.off or aggregate.sets is not None or aggregate.grouping:
         return hashing
     if not keys:
-        ends = _ends(context, aggregate)
-        return hashing if ends is None or ends.cost >= hashing.cost else ends
+        min_max = _ends(context, aggregate)
+        return hashing if min_max is None or min_max.cost >= hashing.cost else min_max
     values = dict(aggregate.keys)
     order = through(want, {column: value for column, value in values.items() if not walk.is_volatile(value)})
     if not want.order and isinstance(keys[0], tree.ColumnRef) and can_be_key(keys[0].type):
@@ -53,8 +53,8 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Requir
     if want.order:
         return node
     # With a filter, even the first row may need a full scan.
-    is_sure = isinstance(ordered, nodes.TableScan) and ordered.condition is None
-    return replace(node, order=0) if is_sure and costs.cost_of_first(node, want.rows) < hashing.cost else hashing
+    is_unfiltered = isinstance(ordered, nodes.TableScan) and ordered.condition is None
+    return replace(node, order=0) if is_unfiltered and costs.cost_of_first(node, want.rows) < hashing.cost else hashing
 
 
 def through(want: Requirements, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
@@ -94,7 +94,7 @@ def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collec
 
 def _ends(context: PlanContext, aggregate: tree.Aggregate) -> Node | None:
     """Plan each min and max as a read of one index end. Returns None unless that is possible for every aggregate."""
-    if not aggregate.calls or not all(_is_extreme(call) for _, call in aggregate.calls):
+    if not aggregate.calls or not all(_is_min_max(call) for _, call in aggregate.calls):
         return None
     if not is_repeatable(aggregate):
         return None
@@ -104,18 +104,18 @@ def _ends(context: PlanContext, aggregate: tree.Aggregate) -> Node | None:
         if first is None:
             return None
         found.append(_node(replace(aggregate, calls=((column, call),)), first, 1.0))
-    return reduce(_beside, found)
+    return reduce(_cross_join, found)
 
 
-def _is_extreme(call: tree.AggregateCall) -> bool:
+def _is_min_max(call: tree.AggregateCall) -> bool:
     return call.name in ("min", "max") and call.proc < FIRST_USER_OID and len(call.args) == 1 and call.filter is None
 
 
 def _first_row(context: PlanContext, relation: Relation, call: tree.AggregateCall) -> Node | None:
-    value, last = call.args[0], call.name == "max"
+    value, is_max = call.args[0], call.name == "max"
     key = tree.keyed(value, call.order)
-    present = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
-    below = context.build(present, Requirements((tree.SortKey(key, descending=last, nulls_first=last),), 1.0))
+    non_null = push_down_conditions(with_conditions(relation, [tree.NullTest(value, negated=True)]))
+    below = context.build(non_null, Requirements((tree.SortKey(key, descending=is_max, nulls_first=is_max),), 1.0))
     if not below.order:
         return None
     cost = costs.cost_of_first(below, 1.0)
@@ -123,7 +123,7 @@ def _first_row(context: PlanContext, relation: Relation, call: tree.AggregateCal
     return nodes.Limit(columns=below.columns, rows=1.0, startup=cost, cost=cost, input=below, limit=one, offset=None)
 
 
-def _beside(left: Node, right: Node) -> Node:
+def _cross_join(left: Node, right: Node) -> Node:
     figures = steps.blocking(left, right.cost)
     columns = left.columns + right.columns
     return nodes.NestedLoop(columns=columns, kind="inner", left=left, right=right, condition=None, **figures)
@@ -137,18 +137,18 @@ def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Requireme
     by_keys = not distinct.on and "group_by_keys" not in context.off
     if by_keys and has_distinct_rows(distinct.input):
         return context.build(distinct.input, want)
-    whole = context.build(distinct.input, ALL)
-    types = () if distinct.on else column_types(distinct.input, whole.columns)
+    full_plan = context.build(distinct.input, ALL)
+    types = () if distinct.on else column_types(distinct.input, full_plan.columns)
     dependent = dependent_columns(distinct.input) if by_keys else set()
     on = distinct.on or tuple(
-        tree.ColumnRef(c, oid) for c, oid in zip(whole.columns, types, strict=True) if c not in dependent
+        tree.ColumnRef(c, oid) for c, oid in zip(full_plan.columns, types, strict=True) if c not in dependent
     )
-    rows = context.estimates.groups(on, whole.rows)
-    below = whole
+    rows = context.estimates.groups(on, full_plan.rows)
+    below = full_plan
     if want.few and not distinct.on:
-        below = context.build(distinct.input, Requirements(want.order, want.rows * whole.rows / rows))
+        below = context.build(distinct.input, Requirements(want.order, want.rows * full_plan.rows / rows))
     elif want.few and not want.order:
-        below = context.build(distinct.input, Requirements(rows=want.rows * whole.rows / rows))
+        below = context.build(distinct.input, Requirements(rows=want.rows * full_plan.rows / rows))
     figures = steps.streaming(below, costs.KEEP, rows)
     compared = on if below.order or dependent else distinct.on
     return nodes.Distinct(columns=below.columns, input=below, on=compared, types=types, **figures)

@@ -70,8 +70,8 @@ def leaves(value: Any, guards: Guards = ()) -> Iterator[tuple[Any, Guards]]:
         yield from leaves(value.test, guards)
         yield value, guards
     else:
-        for part, own in _parts(value):
-            yield from leaves(part, (*guards, *own)[-_GUARDS_MAX:])
+        for part, added in _parts(value):
+            yield from leaves(part, (*guards, *added)[-_GUARDS_MAX:])
 
 
 def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
@@ -92,7 +92,7 @@ def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
             undecided: Guards = ()
             for arg in args:
                 yield arg, undecided
-                undecided = (*undecided, _goes_on(value, arg))[-_GUARDS_MAX:]
+                undecided = (*undecided, _continue_condition(value, arg))[-_GUARDS_MAX:]
         case JsonBehavior(value=arg) | JsonVariable(arg=arg):
             yield arg, (UNTOLD,)
         case tree.XmlColumn(path=path, default=default):
@@ -108,7 +108,7 @@ def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
             yield _fields(value), ()
 
 
-def _goes_on(node: tree.Coalesce | tree.BoolOp, arg: Expression) -> Expression:
+def _continue_condition(node: tree.Coalesce | tree.BoolOp, arg: Expression) -> Expression:
     """The condition under which the argument after this one is evaluated."""
     if isinstance(node, tree.Coalesce):
         return tree.NullTest(arg, negated=False)

@@ -91,12 +91,12 @@ def columns_of(relation: Relation) -> tuple[ColumnId, ...]:
         return columns_of(relation.input) + tuple(column for column, _ in relation.calls)
     if isinstance(relation, tree.With):
         return columns_of(relation.body)
-    if isinstance(relation, _PASSING):
+    if isinstance(relation, _PASS_THROUGH):
         return columns_of(relation.input)
     return walk.columns_of(relation)
 
 
-_PASSING = (tree.Filter, tree.AllowedRows, tree.Distinct, tree.Sort, tree.Limit, tree.LockRows, Parameter)
+_PASS_THROUGH = (tree.Filter, tree.AllowedRows, tree.Distinct, tree.Sort, tree.Limit, tree.LockRows, Parameter)
 _SOURCES = (
     tree.Scan,
     tree.VirtualScan,
@@ -117,7 +117,7 @@ def padded_columns(relation: Relation) -> set[ColumnId]:
             found = set(columns_of(left)) if kind in ("right", "full") else padded_columns(left)
             return found | (set(columns_of(right)) if kind in ("left", "full") else padded_columns(right))
         case tree.Project(input=inner, outputs=outputs) if below := padded_columns(inner):
-            return {own for own, value in outputs if type(value) is tree.ColumnRef and value.column in below}
+            return {column for column, value in outputs if type(value) is tree.ColumnRef and value.column in below}
         case tree.Filter(input=inner):
             return padded_columns(inner)
     return set()
@@ -163,7 +163,7 @@ def with_conditions(relation: Relation, conditions: Sequence[Expression]) -> Rel
     return relation if condition is None else tree.Filter(relation, condition)
 
 
-def passing_on(columns: Iterable[ColumnId]) -> tuple[tuple[ColumnId, Expression], ...]:
+def pass_through(columns: Iterable[ColumnId]) -> tuple[tuple[ColumnId, Expression], ...]:
     """Return projection outputs that pass these columns through unchanged."""
     return tuple((column, tree.ColumnRef(column, 0)) for column in columns)
 
@@ -307,10 +307,10 @@ def column_types(relation: Relation, columns: Sequence[ColumnId]) -> tuple[int, 
                 found.update((c, 23) for c, _ in grouping)
             case tree.Window(calls=calls):
                 found.update((c, call.type) for c, call in calls)
-            case tree.SetOperation(columns=made, types=oids) if oids:
-                found.update(zip(made, oids, strict=True))
+            case tree.SetOperation(columns=node_columns, types=oids) if oids:
+                found.update(zip(node_columns, oids, strict=True))
             case tree.ColumnRef(column=column, type=oid) if oid:
                 found.setdefault(column, oid)
-            case tree.Values(columns=made, rows=rows) if rows:
-                found.update((c, e.type) for c, e in zip(made, rows[0], strict=True))
+            case tree.Values(columns=node_columns, rows=rows) if rows:
+                found.update((c, e.type) for c, e in zip(node_columns, rows[0], strict=True))
     return tuple(found.get(column, 0) for column in columns)

@@ -19,10 +19,10 @@ _CHEAP = (nodes.ValuesScan, nodes.CteScan, nodes.GivenRows, nodes.Materialize)
 _IN_MEMORY = (nodes.CteScan, nodes.GivenRows)
 
 
-def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
+def materialize_independent(node: Node, outer: frozenset[ColumnId]) -> Node:
     """Materialize the largest subtrees of `node` that use no column of `outer`."""
     if not walk.references(node) & outer:
-        if isinstance(node, _CHEAP) or _changes_each_time(node):
+        if isinstance(node, _CHEAP) or _needs_rerun(node):
             return node
         return _kept(node)
     if isinstance(node, nodes.NearestVectors) and node.indexed is not None:
@@ -36,11 +36,11 @@ def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
         inner = getattr(node, name, None)
         if isinstance(inner, Node):
             given = node.lateral if name == "right" and isinstance(node, nodes.NestedLoop) else ()
-            updates[name] = keep_independent_parts(inner, outer.union(given))
+            updates[name] = materialize_independent(inner, outer.union(given))
     if isinstance(node, nodes.Append):
-        updates["inputs"] = tuple(keep_independent_parts(inner, outer) for inner in node.inputs)
+        updates["inputs"] = tuple(materialize_independent(inner, outer) for inner in node.inputs)
     if isinstance(node, nodes.Lead):
-        updates["plans"] = tuple(keep_independent_parts(plan, outer) for plan in node.plans)
+        updates["plans"] = tuple(materialize_independent(plan, outer) for plan in node.plans)
     known = {field.name for field in fields(node)}
     return replace(node, **{k: v for k, v in updates.items() if k in known})
 
@@ -50,12 +50,12 @@ def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
     if walk.references(scan.access) & outer:
         return scan
     dependent, own = walk.partition(walk.conjuncts(scan.condition), lambda part: bool(walk.references(part) & outer))
-    alone = replace(scan, condition=walk.conjunction(own), cleared=())
+    uncorrelated = replace(scan, condition=walk.conjunction(own), cleared=())
     correlated = walk.conjunction(dependent)
     assert correlated is not None, "a scan that depends on the outer row has such a condition"
-    if _changes_each_time(alone):
+    if _needs_rerun(uncorrelated):
         return scan
-    kept = _kept(alone)
+    kept = _kept(uncorrelated)
     return nodes.Filter(columns=scan.columns, input=kept, condition=correlated, cleared=scan.cleared, **streaming(scan))
 
 
@@ -63,6 +63,6 @@ def _kept(node: Node) -> Node:
     return nodes.Materialize(columns=node.columns, input=node, **streaming(node))
 
 
-def _changes_each_time(node: Node) -> bool:
+def _needs_rerun(node: Node) -> bool:
     """Whether a rerun is observable: it has volatile calls, side effects, or CTE scans, which change in a recursion."""
     return not is_repeatable(node) or any(isinstance(part, _IN_MEMORY) for part in walk.nodes(node))

@@ -29,8 +29,8 @@ def one_set_deep(project: tree.ProjectSet, ids: ColumnIds) -> tuple[Relation, tu
             return tree.ColumnRef(column, node.type, node.typmod)
 
         outputs = tuple((column, walk.rewrite(value, lowered)) for column, value in outputs)
-        kept = tuple((column, tree.ColumnRef(column, 0)) for column in columns_of(source))
-        source = tree.ProjectSet(source, (*kept, *inner))
+        passed = tuple((column, tree.ColumnRef(column, 0)) for column in columns_of(source))
+        source = tree.ProjectSet(source, (*passed, *inner))
     return source, outputs
 
 

@@ -33,14 +33,14 @@ def variants_of(query: Relation) -> list[tuple[Expression, Relation]]:
     return list(islice((found for one in filters for found in _variants(query, one)), _VARIANTS_MAX))
 
 
-def _variants(query: Relation, above: tree.Filter) -> Iterator[tuple[Expression, Relation]]:
-    conditions, own = walk.conjuncts(above.condition), set(columns_of(above.input))
+def _variants(query: Relation, filter_node: tree.Filter) -> Iterator[tuple[Expression, Relation]]:
+    conditions, input_columns = walk.conjuncts(filter_node.condition), set(columns_of(filter_node.input))
     for condition in conditions:
-        guard, rest = as_optional(condition, own)
-        used = walk.references(tuple(rest)) & padded_columns(above.input)
+        guard, rest = as_optional(condition, input_columns)
+        used = walk.references(tuple(rest)) & padded_columns(filter_node.input)
         if guard is not FALSE and _cannot_fail(guard) and any(rejects_null(part, used) for part in rest):
             parts = [part for one in conditions for part in (rest if one is condition else (one,))]
-            yield guard, _replaced(query, above, push_into(above.input, parts))
+            yield guard, _replaced(query, filter_node, push_into(filter_node.input, parts))
 
 
 def _cannot_fail(guard: Expression) -> bool:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept
-from shardforge.sql.bind.partitions import partitions_read
+from shardforge.sql.bind.partitions import expand_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.comparisons import EQUAL
 from shardforge.sql.plan.logical import ColumnIds
@@ -38,7 +38,7 @@ class Reading(NamedTuple):
     conditions: list[tree.Expression]
 
 
-def spread_scans(parts: Iterable[object]) -> list[tree.Scan]:
+def unexpanded_scans(parts: Iterable[object]) -> list[tree.Scan]:
     """Return the unexpanded scans of partitioned tables among these nodes."""
     return [part for part in parts if type(part) is tree.Scan and part.spread]
 
@@ -58,15 +58,15 @@ def numbered[B: tree.BoundStatement](bound: B) -> B:
 def with_partitions_read[B: tree.BoundStatement](bound: B, catalog: CatalogSnapshot, chosen: Chosen | None) -> B:
     """Expand each numbered scan into its chosen partitions, or into all of them if `chosen` is None."""
     ids = ColumnIds(bound)
-    made: dict[int, tree.Relation] = {}  # copies of one subquery have to stay equal
+    expanded: dict[int, tree.Relation] = {}  # copies of one subquery have to stay equal
 
     def change(node: Any) -> Any:
         if type(node) is not tree.Scan or not node.spread:
             return None
-        if node.spread not in made:
+        if node.spread not in expanded:
             kept = None if chosen is None else chosen.read[node.spread]
-            made[node.spread] = partitions_read(catalog, node, kept, ids.take)
-        return made[node.spread]
+            expanded[node.spread] = expand_partitions(catalog, node, kept, ids.take)
+        return expanded[node.spread]
 
     return walk.transformed(bound, change)
 
@@ -78,7 +78,7 @@ def deciding_literals(bound: tree.BoundStatement) -> set[int]:
     partition.
     """
     parts = list(walk.nodes(bound))
-    scans = spread_scans(parts)
+    scans = unexpanded_scans(parts)
     if not scans or not walk.has(bound, tree.Limit) or not walk.has(bound, tree.Sort):
         return set()
     conditions = [one for part in parts if type(part) is tree.Filter for one in walk.conjuncts(part.condition)]
@@ -100,7 +100,7 @@ def readings_in(relations: Iterable[object]) -> list[Reading]:
         for part in parts
         if type(part) is tree.Filter and type(part.input) is tree.Scan and part.input.spread
     ]
-    scans = spread_scans(parts)
+    scans = unexpanded_scans(parts)
     bare = Counter(map(id, scans)) - Counter(id(reading.scan) for reading in found)
     return found + [Reading(scan, []) for scan in scans if id(scan) in bare]
 

@@ -75,10 +75,10 @@ def plan(
       scans is only an *outline*: it is used to choose the partitions, and never runs.
     """
     bound, failure, given = with_constants(bound)
-    has_barrier, unused = hides_rows(bound), switched_off(off)
+    has_barrier, disabled = hides_rows(bound), switched_off(off)
     if has_barrier:
-        bound, unused = with_numbered_barriers(bound, {}), unused - GUARDING_RULES
-    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), unused)
+        bound, disabled = with_numbered_barriers(bound, {}), disabled - GUARDING_RULES
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), disabled)
     root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
     if has_barrier:
         check_barriers(bound, root)

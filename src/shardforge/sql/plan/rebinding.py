@@ -32,9 +32,9 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 
-_KEPT: Final = -1
+_SHARED: Final = -1
 """Used instead of a slot number for a value that all copies share."""
-_WITHOUT_TABLES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, RowCodec)
+_TABLE_FREE_TYPES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, RowCodec)
 _BY_INDEX_OID: Final = ("index_expressions", "index_predicates", "assumed")
 """The fields that are mappings with the oids of indexes as their keys."""
 
@@ -76,7 +76,7 @@ class Rebinder:
         self._numbers = numbers
         self._schema = schema
         self._slots = 0
-        self._given: list[tuple[int, Callable[[Counterparts], object]]] = []
+        self._lookups: list[tuple[int, Callable[[Counterparts], object]]] = []
         self._steps: list[_Step] = []
         self._lists: list[tuple[int, list[Any]]] = []
         self._seen: dict[object, int] = {}
@@ -87,7 +87,7 @@ class Rebinder:
         self._places: dict[object, Callable[[Counterparts], object]] = {}
         self.changes_anything = False
         for table in kept:
-            self._seen.update(dict.fromkeys([id(table), *map(id, table.indexes), *table.foreign_keys], _KEPT))
+            self._seen.update(dict.fromkeys([id(table), *map(id, table.indexes), *table.foreign_keys], _SHARED))
         for table in replaced:
             self._note(table)
         self._root = self._walk(plan)
@@ -95,62 +95,62 @@ class Rebinder:
             self._steps.append(_Step(slot, list, list(items), self._holes(enumerate(items))))
         self._seen, self._places = {}, {}
 
-    def copy_for(self, own: Counterparts) -> Any:
+    def copy_for(self, counterparts: Counterparts) -> Any:
         """Return the plan as it would have been built for these tables."""
-        made: list[Any] = [None] * self._slots
-        for slot, find in self._given:
-            made[slot] = find(own)
+        values: list[Any] = [None] * self._slots
+        for slot, find in self._lookups:
+            values[slot] = find(counterparts)
         for slot, _ in self._lists:
-            made[slot] = []
+            values[slot] = []
         for slot, make, shared, holes in self._steps:
             parts = shared.copy()
-            for place, source in holes:
-                parts[place] = made[source]
+            for position, source in holes:
+                parts[position] = values[source]
             if make is list:
-                made[slot] += parts
+                values[slot] += parts
             else:
-                made[slot] = make(parts)
-        return self._plan if self._root == _KEPT else made[self._root]
+                values[slot] = make(parts)
+        return self._plan if self._root == _SHARED else values[self._root]
 
     def _note(self, table: Table) -> None:
         oid = table.id
-        self._places[id(table)] = lambda own: own.tables[oid]
-        for place, index in enumerate(table.indexes):
-            self._places[id(index)] = _part(oid, "indexes", place)
-        for place, key in enumerate(table.foreign_keys):
-            self._places[key] = _part(oid, "foreign_keys", place)
+        self._places[id(table)] = lambda counterparts: counterparts.tables[oid]
+        for position, index in enumerate(table.indexes):
+            self._places[id(index)] = _part(oid, "indexes", position)
+        for position, key in enumerate(table.foreign_keys):
+            self._places[key] = _part(oid, "foreign_keys", position)
 
     def _new_slot(self) -> int:
         self._slots += 1
         return self._slots - 1
 
-    def _found_by(self, find: Callable[[Counterparts], object], *, is_change: bool = True) -> int:
+    def _lookup_slot(self, find: Callable[[Counterparts], object], *, is_change: bool = True) -> int:
         self.changes_anything |= is_change
-        self._given.append((slot := self._new_slot(), find))
+        self._lookups.append((slot := self._new_slot(), find))
         return slot
 
     def _made(self, make: Callable[[Any], object], parts: Any, holes: list[tuple[Any, int]]) -> int:
-        holes = [hole for hole in holes if hole[1] != _KEPT]
+        holes = [hole for hole in holes if hole[1] != _SHARED]
         if not holes:
-            return _KEPT
+            return _SHARED
         self._steps.append(_Step(slot := self._new_slot(), make, parts, holes))
         return slot
 
     def _holes(self, parts: Iterable[tuple[Any, object]]) -> list[tuple[Any, int]]:
-        return [(place, slot) for place, part in parts if (slot := self._walk(part)) != _KEPT]
+        return [(position, slot) for position, part in parts if (slot := self._walk(part)) != _SHARED]
 
     def _walk(self, value: Any) -> int:
-        """Return the slot that will hold the value's replacement, or _KEPT."""
+        """Return the slot that will hold the value's replacement, or _SHARED."""
         if isinstance(value, (int, str)):
             if value in self._numbers or (value and value == self._schema):
                 raise NotRebindableError
-            return _KEPT
-        if isinstance(value, _WITHOUT_TABLES):
-            return _KEPT
+            return _SHARED
+        if isinstance(value, _TABLE_FREE_TYPES):
+            return _SHARED
         key = value if isinstance(value, ForeignKey) else id(value)
         if key not in self._seen:
             yield_point()
-            self._seen[key] = self._found_by(self._places[key]) if key in self._places else self._look_into(value)
+            self._seen[key] = self._lookup_slot(self._places[key]) if key in self._places else self._look_into(value)
         return self._seen[key]
 
     def _look_into(self, value: Any) -> int:
@@ -167,7 +167,7 @@ class Rebinder:
             self._lists.append((slot := self._new_slot(), value))
             return slot
         if kind is Estimates:
-            return self._found_by(lambda own: value.for_tables(own.tables, own.statistics), is_change=False)
+            return self._lookup_slot(lambda own: value.for_tables(own.tables, own.statistics), is_change=False)
         if kind is tree.Const:
             return self._constant(value)
         if isinstance(value, (Table, Index)) or not is_dataclass(value) or not all(one.init for one in fields(value)):
@@ -182,8 +182,8 @@ class Rebinder:
             raise NotRebindableError
         if constant.type in (oids.RECORD, oids.RECORD_ARRAY) and any(oid in ENUM_OIDS for oid in self._numbers):
             raise NotRebindableError  # a row value embeds the types of its fields
-        own = [(0, self._type(constant.type))]
-        return self._made(lambda parts: replace(constant, type=parts[0]), [constant.type], own)
+        holes = [(0, self._type(constant.type))]
+        return self._made(lambda parts: replace(constant, type=parts[0]), [constant.type], holes)
 
     def _field(self, node: object, name: str, value: Any) -> int:
         if name == "table" and isinstance(node, tree.OutputColumn):
@@ -193,7 +193,7 @@ class Rebinder:
         if name == "types" and type(value) is tuple and all(isinstance(oid, int) for oid in value):
             return self._made(tuple, list(value), [(place, self._type(oid)) for place, oid in enumerate(value)])
         if name == "schema" and isinstance(node, TableChange) and value == self._schema:
-            return self._found_by(lambda own: own.schema)
+            return self._lookup_slot(lambda own: own.schema)
         if name in _BY_INDEX_OID and isinstance(value, dict):
             pairs = [self._made(tuple, [k, v], [(0, self._oid(k)), (1, self._walk(v))]) for k, v in value.items()]
             return self._made(dict, list(value.items()), list(enumerate(pairs)))
@@ -208,8 +208,8 @@ class Rebinder:
         return self._oid(oid) if oid in ENUM_OIDS else self._walk(oid)
 
     def _oid(self, oid: int) -> int:
-        return self._found_by(lambda own: own.oids[oid]) if oid in self._numbers else _KEPT
+        return self._lookup_slot(lambda own: own.oids[oid]) if oid in self._numbers else _SHARED
 
 
-def _part(oid: int, field: str, place: int) -> Callable[[Counterparts], object]:
-    return lambda own: getattr(own.tables[oid], field)[place]
+def _part(oid: int, field: str, position: int) -> Callable[[Counterparts], object]:
+    return lambda counterparts: getattr(counterparts.tables[oid], field)[position]

@@ -20,7 +20,7 @@ from shardforge.sql.plan.logical import is_repeatable
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.nearest import with_nearest
 from shardforge.sql.plan.paths.nearest_vectors import searches_first
-from shardforge.sql.plan.paths.partitions import first_of_each
+from shardforge.sql.plan.paths.partitions import limit_each_partition
 from shardforge.sql.plan.postponing import postponed
 
 _WALK_BONUS: Final = 1.5
@@ -44,14 +44,14 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> N
         below = steps.projected(_sort(context, inner.input, Requirements(rows=taken.rows), top), inner.outputs)
     else:
         below = replace(context.build(inner, Requirements(rows=taken.rows)), order=0)
-    if _leaves_a_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
+    if _keeps_first_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
         return below
-    if limit.offset is None and not ties and isinstance(below, nodes.Project) and _can_wait(below):
+    if limit.offset is None and not ties and isinstance(below, nodes.Project) and _should_postpone(below):
         return steps.projected(_limited(limit, below.input, ()), tuple(zip(below.columns, below.outputs, strict=True)))
     return _limited(limit, below, ties)
 
 
-def _can_wait(project: nodes.Project) -> bool:
+def _should_postpone(project: nodes.Project) -> bool:
     """Whether a projection should move above a LIMIT. Below it, a batch of 1,000 rows may be computed to return ten."""
     return costs.evaluation(project.outputs) > 0 and not walk.is_volatile(project.outputs)
 
@@ -71,7 +71,7 @@ def _limited(limit: tree.Limit, below: Node, ties: tuple[tree.SortKey, ...]) -> 
     )
 
 
-def _leaves_a_row(limit: tree.Limit) -> bool:
+def _keeps_first_row(limit: tree.Limit) -> bool:
     """Whether a LIMIT is certain to return the first row."""
     match limit.limit:
         # The plan cache parameterizes a literal LIMIT only if it is 2 or more.
@@ -104,9 +104,9 @@ def plan_sort(context: PlanContext, sort: tree.Sort, want: Requirements, top: To
     return steps.projected(_sort(context, early, want, top), outputs)
 
 
-def _sort(context: PlanContext, sort: tree.Sort, above: Requirements, top: Top | None) -> Node:
-    want = Requirements(sort.keys, above.rows)
-    source = sort.input if top is None else first_of_each(sort, top)
+def _sort(context: PlanContext, sort: tree.Sort, parent_want: Requirements, top: Top | None) -> Node:
+    want = Requirements(sort.keys, parent_want.rows)
+    source = sort.input if top is None else limit_each_partition(sort, top)
     below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
     plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
     if below.order and any(isinstance(node, nodes.VectorScan) for node in nodes.all_below(plan)):
@@ -115,9 +115,9 @@ def _sort(context: PlanContext, sort: tree.Sort, above: Requirements, top: Top |
         proposed = _sorted(context, below, want, top)
         plan = proposed if searches_first(proposed) else plan
     elif below.order:
-        plan = _better(context, steps.in_order(context.estimates, below, want), plan, want, top, source)
-    same = next((n for n, (a, b) in enumerate(zip(above.order, sort.keys, strict=False)) if a != b), None)
-    return replace(plan, order=min(len(above.order), len(sort.keys)) if same is None else same)
+        plan = _choose_walk_or_sort(context, steps.in_order(context.estimates, below, want), plan, want, top, source)
+    same = next((n for n, (a, b) in enumerate(zip(parent_want.order, sort.keys, strict=False)) if a != b), None)
+    return replace(plan, order=min(len(parent_want.order), len(sort.keys)) if same is None else same)
 
 
 def _sorted(context: PlanContext, below: Node, want: Requirements, top: Top | None) -> Node:
@@ -126,30 +126,30 @@ def _sorted(context: PlanContext, below: Node, want: Requirements, top: Top | No
     return steps.in_order(context.estimates, below, want, top)
 
 
-def _better(
+def _choose_walk_or_sort(
     context: PlanContext, walking: Node, sorting: Node, want: Requirements, top: Top | None, source: object
 ) -> Node:
     """Choose the walk or the sort, or return a `Choice` of both if the estimates cannot decide."""
     walk_cost = cost_of_first(walking, want.rows)
-    walks = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
-    first, above = walking if walks else sorting, _above_walk(walking)
+    prefers_walk = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
+    first, above = walking if prefers_walk else sorting, _above_walk(walking)
     if top is None or not above or "rival_plans" in context.off:
         return first
     is_safe = walking.cost <= sorting.cost * _WALK_BONUS or not any(map(_drops_rows, above))
-    if (walks and is_safe) or not is_repeatable(source) or walk.has(source, tree.CteScan):
+    if (prefers_walk and is_safe) or not is_repeatable(source) or walk.has(source, tree.CteScan):
         return first
-    other = steps.with_columns(sorting if walks else walking, columns := _shared(walking, sorting))
+    other = steps.with_columns(sorting if prefers_walk else walking, columns := _shared(walking, sorting))
     return nodes.Choice(
         columns=columns,
         plans=(steps.with_columns(first, columns), other),
-        sorting=int(walks),
+        sorting=int(prefers_walk),
         top=top,
-        budget=max(round(max(min(walk_cost, sorting.cost) * 2, _sure_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
+        budget=max(round(max(min(walk_cost, sorting.cost) * 2, _min_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
         **steps.streaming(first),
     )
 
 
-def _sure_cost(node: Node) -> float:
+def _min_cost(node: Node) -> float:
     """Return the minimum cost of a sorting plan for any parameters. A smaller `Choice` budget would be wasted."""
     match node:
         case nodes.TableScan(access=access):
@@ -158,14 +158,14 @@ def _sure_cost(node: Node) -> float:
                 node.cost if is_fixed and all(isinstance(one.expression, tree.Const) for one in access.equal) else 0.0
             )
         case nodes.Race(scan=scan, rivals=rivals):
-            return min(map(_sure_cost, (scan, *(rival.plan for rival in rivals))))
+            return min(map(_min_cost, (scan, *(rival.plan for rival in rivals))))
         case (
             nodes.IndexJoin(left=inner)
             | nodes.Project(input=inner)
             | nodes.Filter(input=inner)
             | nodes.Sort(input=inner)
         ):
-            return _sure_cost(inner)
+            return _min_cost(inner)
     return 0.0
 
 

@@ -61,16 +61,16 @@ def with_columns(below: Node, columns: tuple[ColumnId, ...]) -> Node:
 
 def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns: tuple[ColumnId, ...]) -> Node:
     """Build branches that run the first side whose guard is true, or `otherwise`. All must have the same order."""
-    whole = with_columns(otherwise, columns)
+    plan = with_columns(otherwise, columns)
     for guard, node in reversed(sides):
         then = with_columns(node, columns)
-        is_sure = isinstance(guard, tree.Const) and guard.value is True
-        whole = (
+        is_always_true = isinstance(guard, tree.Const) and guard.value is True
+        plan = (
             then
-            if is_sure
-            else nodes.Branch(columns=columns, guard=guard, then=then, otherwise=whole, **streaming(then))
+            if is_always_true
+            else nodes.Branch(columns=columns, guard=guard, then=then, otherwise=plan, **streaming(then))
         )
-    return whole
+    return plan
 
 
 def rows_to_read(estimates: Estimates, node: Node, want: Requirements) -> float:

@@ -88,14 +88,14 @@ def with_stored_rows(root: Node, *, packed: bool) -> Node:
 def _packed(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[ColumnId]) -> Node:
     slots: dict[ColumnId, int] = {}
     codecs: dict[int, RowCodec] = {}
-    places = []
+    positions = []
     for column in columns:
         field = fields.get(column)
         slot = slots.setdefault(column if field is None else field.row.column, len(slots) + 1)
-        places.append((slot, VALUE if field is None else field.position))
+        positions.append((slot, VALUE if field is None else field.position))
         if field is not None:
             codecs[slot] = field.codec
-    packing = tree.Const(Packing(codecs, places), oids.INTERNAL)
+    packing = tree.Const(Packing(codecs, positions), oids.INTERNAL)
     return _projected(node, {ColumnId(STORED_ROW): packing, **{column: tree.ColumnRef(column, 0) for column in slots}})
 
 
@@ -111,9 +111,9 @@ def _decoded(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[
 def _projected(node: Node, outputs: dict[ColumnId, Expression]) -> Node:
     """Project constants and some of a node's columns. Merges two projections if that drops no computation."""
     if isinstance(node, nodes.Project):
-        own = dict(zip(node.columns, node.outputs, strict=True))
-        if all(column in outputs or _passed(value) is not None for column, value in own.items()):
-            merged = tuple(own.get(column, value) for column, value in outputs.items())
+        existing = dict(zip(node.columns, node.outputs, strict=True))
+        if all(column in outputs or _passed(value) is not None for column, value in existing.items()):
+            merged = tuple(existing.get(column, value) for column, value in outputs.items())
             return replace(node, columns=tuple(outputs), outputs=merged)
     return nodes.Project(columns=tuple(outputs), rows=node.rows, input=node, outputs=tuple(outputs.values()))
 
@@ -137,7 +137,7 @@ def _passed_inputs(node: Node) -> tuple[str, ...]:
     return names[:1] if getattr(node, "kind", "") in ("semi", "anti") else names
 
 
-def _passes_on(node: Node) -> bool:
+def _is_pass_through(node: Node) -> bool:
     """Whether the node's columns begin with those of its inputs, and come from no other plan."""
     if type(node) not in _INPUTS:
         return False
@@ -150,7 +150,7 @@ def _holds_plan(value: Any) -> bool:
     return isinstance(value, Node) or (isinstance(value, tuple) and any(isinstance(item, Node) for item in value))
 
 
-def _keeps(node: Node, name: str) -> bool:
+def _buffers_input(node: Node, name: str) -> bool:
     """Whether a node buffers all rows of an input in memory, without a bound."""
     if isinstance(node, nodes.Sort):
         return node.top is None
@@ -197,13 +197,13 @@ class _Rewriter:
             return self._rivals(node, needed, kept=kept)
         if isinstance(node, nodes.Aggregate) and node.carried:
             return self._groups(node, needed)
-        if _passes_on(node):
-            return self._top(node, needed, kept=kept) if _is_top(node) else self._passing(node, needed, kept=kept)
+        if _is_pass_through(node):
+            return self._top(node, needed, kept=kept) if _is_top(node) else self._pass_through(node, needed, kept=kept)
         if isinstance(node, nodes.Modification | nodes.Merge):
             return _Carrying(node, {})
-        return _Carrying(_changed(node, self._below(_others(node, ()))), {})
+        return _Carrying(_changed(node, self._rewrite_fields(_others(node, ()))), {})
 
-    def _below(self, fields: dict[str, Any]) -> dict[str, Any]:
+    def _rewrite_fields(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Rewrite the plans among a node's fields."""
         return {name: self._field(value) for name, value in fields.items()}
 
@@ -224,17 +224,17 @@ class _Rewriter:
         if kept and not covers(scan.table, scan.attnums):
             return _Carrying(scan, {})
         fields = {name: getattr(scan, name) for name in walk.field_names(nodes.TableScan) or ()}
-        looked_at = needed | walk.references(scan.condition)
-        early = [column for column in scan.columns if column in looked_at or column not in stored]
+        input_needed = needed | walk.references(scan.condition)
+        early = [column for column in scan.columns if column in input_needed or column not in stored]
         row = tree.ColumnRef(self._row_column(scan), oids.BYTEA)
         fields["columns"] = (*early, row.column)
         fields["attnums"] = (*[attnum_of[column] for column in early], STORED_ROW)
         table = scan.table
         codec = codec_of(table)
-        places = {attnum: (position, oid) for position, (attnum, oid) in enumerate(table.layouts[-1])}
+        layout = {attnum: (position, oid) for position, (attnum, oid) in enumerate(table.layouts[-1])}
         return _Carrying(
             CarryingScan(carried=tuple(stored.values()), **fields),
-            {column: StoredField(row, codec, *places[attnum]) for column, attnum in stored.items()},
+            {column: StoredField(row, codec, *layout[attnum]) for column, attnum in stored.items()},
         )
 
     def _row_column(self, scan: nodes.TableScan) -> ColumnId:
@@ -244,7 +244,7 @@ class _Rewriter:
         self._rows.update(dict.fromkeys(scan.columns, row))
         return row
 
-    def _alike(self, plan: Node, model: Node, needed: set[ColumnId], *, kept: bool) -> Node | None:
+    def _rewrite_like(self, plan: Node, model: Node, needed: set[ColumnId], *, kept: bool) -> Node | None:
         """Rewrite an alternative plan to output the same columns as `model`. Returns None if it cannot."""
         found, fields = self.carrying(plan, needed, kept=kept)
         return _decoded(found, fields, model.columns) if set(model.columns) <= {*found.columns, *fields} else None
@@ -255,7 +255,7 @@ class _Rewriter:
         """Rewrite a node with alternative plans. Either all of them carry stored rows, or none does."""
         first, *others = nodes.children(node)
         model, fields = self.carrying(first, needed | {node.key} if isinstance(node, nodes.Race) else needed, kept=kept)
-        plans = [plan for other in others if (plan := self._alike(other, model, needed, kept=kept)) is not None]
+        plans = [plan for other in others if (plan := self._rewrite_like(other, model, needed, kept=kept)) is not None]
         if len(plans) < len(others):
             model, fields, plans = self.values(first), {}, [self.values(other) for other in others]
         changes: dict[str, Any] = {"columns": model.columns}
@@ -290,8 +290,8 @@ class _Rewriter:
         carried = dict(zip(node.columns[start:end], node.carried, strict=True))
         sources = {column: source for column, value in carried.items() if (source := _passed(value)) is not None}
         computed = [value for column, value in carried.items() if column not in sources]
-        looked_at = walk.references((*node.keys, *node.calls, *node.presorted, *computed))
-        below, found = self.carrying(node.input, looked_at, kept=True)
+        input_needed = walk.references((*node.keys, *node.calls, *node.presorted, *computed))
+        below, found = self.carrying(node.input, input_needed, kept=True)
         fields = {column: found[source] for column, source in sources.items() if source not in below.columns}
         carried = {column: value for column, value in carried.items() if column not in fields}
         carried |= {field.row.column: field.row for field in fields.values()}
@@ -303,7 +303,7 @@ class _Rewriter:
 
     def _top(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
         """Decode the columns that are needed above a top-N sort only for the rows that it returns."""
-        found, fields = self._passing(node, set(), kept=kept)
+        found, fields = self._pass_through(node, set(), kept=kept)
         missing = [column for column in node.columns if column in needed and column not in found.columns]
         if not missing:
             return _Carrying(found, fields)
@@ -311,19 +311,19 @@ class _Rewriter:
             return _Carrying(_decoded(found, fields, node.columns), {})
         return _Carrying(_decoded(found, fields, [*found.columns, *missing]), fields)
 
-    def _passing(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
+    def _pass_through(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
         names = _INPUTS[type(node)]
         others = _others(node, (*names, "hashed"))
-        changes = self._below(others)
-        looked_at = needed | walk.references(tuple(others.values()))
+        changes = self._rewrite_fields(others)
+        input_needed = needed | walk.references(tuple(others.values()))
         if isinstance(node, nodes.IndexJoin):
-            looked_at |= walk.references(node.scan) - set(node.scan.columns)
+            input_needed |= walk.references(node.scan) - set(node.scan.columns)
             if (hashed := node.hashed) is not None:
-                looked_at |= walk.references((hashed.left_keys, hashed.right_keys, hashed.condition))
+                input_needed |= walk.references((hashed.left_keys, hashed.right_keys, hashed.condition))
         elif isinstance(node, nodes.NestedLoop):
-            looked_at.update(node.lateral)
+            input_needed.update(node.lateral)
         elif isinstance(node, nodes.Apply):
-            looked_at.update(node.outer)
+            input_needed.update(node.outer)
         passed = _passed_inputs(node)
         fields: dict[ColumnId, StoredField] = {}
         columns: list[ColumnId] = []
@@ -333,9 +333,9 @@ class _Rewriter:
             if name not in passed:
                 changes[name] = self.values(below)
                 continue
-            changes[name], found = self.carrying(below, looked_at, kept=kept or _keeps(node, name))
+            changes[name], found = self.carrying(below, input_needed, kept=kept or _buffers_input(node, name))
             if name == "scan" and isinstance(node, nodes.IndexJoin) and node.hashed is not None:
-                right = self._alike(node.hashed.right, changes[name], looked_at, kept=False)
+                right = self._rewrite_like(node.hashed.right, changes[name], input_needed, kept=False)
                 if right is None:
                     changes[name], found, right = below, {}, self.values(node.hashed.right)
                 changes["hashed"] = node.hashed._replace(right=right)

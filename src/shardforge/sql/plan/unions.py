@@ -21,17 +21,17 @@ def merged_parts(context: PlanContext, union: tree.SetOperation, want: Requireme
     parts: list[Node] = []
     has_order = False
     for relation, columns in _parts(union, union.columns):
-        own: dict[ColumnId, Expression] = {
-            made: tree.ColumnRef(column, 0) for made, column in zip(union.columns, columns, strict=True)
+        renaming: dict[ColumnId, Expression] = {
+            output: tree.ColumnRef(column, 0) for output, column in zip(union.columns, columns, strict=True)
         }
-        wanted = Requirements(substitute(want.order, own), want.rows)
-        plan = context.build(relation, wanted)
+        part_want = Requirements(substitute(want.order, renaming), want.rows)
+        plan = context.build(relation, part_want)
         if is_empty(plan):
             continue
         has_order = has_order or plan.order > 0
         # For a part with few rows, sorting may be cheaper than reading in index order.
-        ways = [plan, context.build(relation, ALL)] if plan.order and plan.rows < want.rows else [plan]
-        best = min((steps.in_order(context.estimates, way, wanted) for way in ways), key=lambda way: way.cost)
+        candidates = [plan, context.build(relation, ALL)] if plan.order and plan.rows < want.rows else [plan]
+        best = min((steps.in_order(context.estimates, way, part_want) for way in candidates), key=lambda way: way.cost)
         parts.append(steps.with_columns(best, columns))
     if not has_order:
         return None

@@ -12,13 +12,13 @@ from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key, with
 from shardforge.sql.plan.logical import Relation, columns_of
 
 
-def has_one_partner(right: Relation, condition: Expression | None) -> bool:
+def has_at_most_one_match(right: Relation, condition: Expression | None) -> bool:
     """Whether the condition's equalities match at most one row of `right`."""
     return _is_unique(right, _equated(condition, set(columns_of(right))))
 
 
-def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
-    """Return the columns in `own` that equalities fix to a single index key for each row of the other side."""
+def _equated(condition: Expression | None, side_columns: set[ColumnId]) -> set[ColumnId]:
+    """Return the columns in `side_columns` that equalities fix to a single index key for each row of the other side."""
     found: set[ColumnId] = set()
     for part in walk.conjuncts(condition):
         comparison = as_comparison(part)
@@ -27,7 +27,7 @@ def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
             if (
                 strategy != EQUAL
                 or not isinstance(column, tree.ColumnRef)
-                or not own.isdisjoint(walk.references(value))
+                or not side_columns.isdisjoint(walk.references(value))
                 or walk.is_volatile(value)
             ):
                 continue

@@ -34,10 +34,10 @@ def plan_window(
     context: PlanContext, window: tree.Window, want: Requirements, conditions: Sequence[Expression] = ()
 ) -> Node:
     """Plan a window. Only the rows that satisfy `conditions` are needed."""
-    whole = context.build(window.input, ALL)
+    full_plan = context.build(window.input, ALL)
     keys = (*(tree.SortKey(key, descending=False, nulls_first=False) for key in window.partition_by), *window.order_by)
-    figures = steps.blocking(whole, costs.sorting(whole.rows) + whole.rows * costs.KEEP)
-    sorting = _node(window, whole, figures | {"order": _shared_order(keys, want)})
+    figures = steps.blocking(full_plan, costs.sorting(full_plan.rows) + full_plan.rows * costs.KEEP)
+    sorting = _node(window, full_plan, figures | {"order": _shared_order(keys, want)})
     if not (want.few or conditions) or "streamed_windows" in context.off:
         return sorting
     streamed = _streamed(context, window, want, conditions)
@@ -69,12 +69,12 @@ def _streamed(
     context: PlanContext, window: tree.Window, want: Requirements, conditions: Sequence[Expression]
 ) -> Node | None:
     """Plan the window over presorted input. Returns None if there is none, or if all rows would be read anyway."""
-    early = all(_ends_early(call, window.frame) for _, call in window.calls)
+    early = all(_can_emit_early(call, window.frame) for _, call in window.calls)
     last = _last_rank(window, conditions) if early and not window.partition_by else None
     keys = (*_partition_order(window, want), *window.order_by)
     order = _shared_order(keys, want)
-    ranked = math.inf if last is None else rows_in(last.bound, 0.0) + 1
-    rows = min(want.rows, ranked) if order or not want.order else ranked
+    rank_limit = math.inf if last is None else rows_in(last.bound, 0.0) + 1
+    rows = min(want.rows, rank_limit) if order or not want.order else rank_limit
     if rows == math.inf or not (early or window.partition_by):
         return None
     partition = Requirements(keys[: len(window.partition_by)])
@@ -86,14 +86,14 @@ def _streamed(
     node = _node(window, below, steps.streaming(below, costs.KEEP) | {"order": order})
     return replace(
         node,
-        rows=min(node.rows, ranked),
+        rows=min(node.rows, rank_limit),
         startup=cost_of_first(node, ahead),
-        cost=cost_of_first(node, ranked),
+        cost=cost_of_first(node, rank_limit),
         streaming=nodes.Streaming(keys, early, last),
     )
 
 
-def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
+def _can_emit_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
     """Whether a call's first values can be computed from the first rows of a partition.
 
     User-defined aggregates are excluded, because they could observe that values are recomputed when more rows arrive.
@@ -105,14 +105,14 @@ def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
 
 def _partition_order(window: tree.Window, want: Requirements) -> list[tree.SortKey]:
     """Choose an order for the partition keys. Any order works, so it starts like the requested order if possible."""
-    left, keys = list(window.partition_by), []
+    remaining, keys = list(window.partition_by), []
     for key in want.order:
         value = without_key(key.expression)[0]
-        if value not in left:
+        if value not in remaining:
             break
-        left.remove(value)
+        remaining.remove(value)
         keys.append(key)
-    return keys + [tree.SortKey(value, descending=False, nulls_first=False) for value in left]
+    return keys + [tree.SortKey(value, descending=False, nulls_first=False) for value in remaining]
 
 
 def _last_rank(window: tree.Window, conditions: Sequence[Expression]) -> nodes.LastRank | None:

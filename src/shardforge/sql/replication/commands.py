@@ -47,17 +47,17 @@ class _Words:
     def __init__(self, text: str) -> None:
         if len(text) > TEXT_MAX:
             raise QueryError("the replication command is too long", "54000")
-        self._left = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
+        self._tokens = _TOKEN.findall(text.strip().removesuffix(";"))[::-1]
 
     def take(self, word: str) -> bool:
         """Consume a keyword if it is next, and return whether it was."""
-        found = self._left[-1:] == [word]
-        del self._left[len(self._left) - found :]
+        found = self._tokens[-1:] == [word]
+        del self._tokens[len(self._tokens) - found :]
         return found
 
     def value(self) -> str:
         """Consume and return the next name or constant. Raises: 42601."""
-        token = self._left.pop() if self._left else ""
+        token = self._tokens.pop() if self._tokens else ""
         if len(token) > 1 and token[0] in "'\"":
             return str(token[1:-1].replace(token[0] * 2, token[0]))
         if not token[:1].isalnum() and not token.startswith("_"):
@@ -72,11 +72,11 @@ class _Words:
             name = self.value()
             if name in found:
                 raise QueryError("conflicting or redundant options", "42601")
-            found[name] = "on" if self._left[-1:] in ([","], [")"]) else self.value()
+            found[name] = "on" if self._tokens[-1:] in ([","], [")"]) else self.value()
             more = self.take(",")
             if not more and not self.take(")"):
                 raise _syntax_error()
-        if self._left:
+        if self._tokens:
             raise _syntax_error()
         return found
 
@@ -113,8 +113,8 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
         name, position = words.value(), words.value()
         if words.options() or not LSN_FORM.fullmatch(position):
             raise _syntax_error()
-        place = await pauses.pause(session, name, lsn_of(position))
-        return Outcome("PAUSE_SUBSCRIPTION", text_columns("place"), [(place,)])
+        pause_state = await pauses.pause(session, name, lsn_of(position))
+        return Outcome("PAUSE_SUBSCRIPTION", text_columns("place"), [(pause_state,)])
     if words.take("RESUME_SUBSCRIPTION"):
         name = words.value()
         if words.options():
@@ -158,18 +158,18 @@ async def _start(session: TransactionControl, words: _Words) -> Sender:
     name = words.value() if words.take("SLOT") else ""
     if not (name and words.take("LOGICAL")):
         raise physical()
-    asked, options = words.value(), words.options()
-    if not LSN_FORM.fullmatch(asked):
+    start_lsn, options = words.value(), words.options()
+    if not LSN_FORM.fullmatch(start_lsn):
         raise _syntax_error()
     if session.in_block:
         raise TransactionError("START_REPLICATION cannot run inside a transaction block", "25001")
     slots = SessionSlots(session)
     slot = await slots.take(name)
     try:
-        wanted = options_of(session.catalog, options)
-        if lsn_of(asked) > await session.coordinator.oracle.next():
-            raise QueryError(f"position {asked.upper()} is ahead of this cluster's current position", "22023")
-        decoder = await Decoder.open(session, wanted, slot, Timestamp(lsn_of(asked)))
+        plugin_options = options_of(session.catalog, options)
+        if lsn_of(start_lsn) > await session.coordinator.oracle.next():
+            raise QueryError(f"position {start_lsn.upper()} is ahead of this cluster's current position", "22023")
+        decoder = await Decoder.open(session, plugin_options, slot, Timestamp(lsn_of(start_lsn)))
         return Sender(session, slots, slot, decoder)
     except BaseException:
         slots.give_back(slot)

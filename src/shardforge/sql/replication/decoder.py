@@ -65,7 +65,7 @@ Noted = tuple[SentTable, journal.Step] | journal.Message
 """A journal entry that must be sent to the consumer."""
 
 
-def _of_catalog(key: bytes) -> bool:
+def _is_catalog_key(key: bytes) -> bool:
     return key.startswith(codec.CATALOG_PREFIX)
 
 
@@ -75,19 +75,19 @@ class Decoder:
     _era: Era
     _feed: Feed
 
-    def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
+    def __init__(self, session: SessionState, options: Options, slot: Slot, requested_start: Timestamp) -> None:
         self._session, self._publications, self._slot = session, options.publications, slot
         self.position = slot.kept
         """All commits up to this position are decoded."""
-        self._asked = asked
-        self.positions = Positions(slot, asked)
-        self._start = max(asked, slot.confirmed)
+        self._asked = requested_start
+        self.positions = Positions(slot, requested_start)
+        self._start = max(requested_start, slot.confirmed)
         """The consumer already has the transactions up to this position.
 
         They are decoded anyway, without being sent, because the LSN of each later row depends on how many rows precede
         it.
         """
-        self._is_start_checked = asked <= slot.confirmed
+        self._is_start_checked = requested_start <= slot.confirmed
         """Whether `_start` has been checked by `_check_start`, or needs no check.
 
         Some consumers resume at a row's position plus its size. That sum can exceed the position of the row's commit,
@@ -95,11 +95,11 @@ class Decoder:
         """
         self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock = session.coordinator, session.instance.clock
-        self._wants_emitted = options.messages
-        self._alone: journal.Message | None = None
+        self._include_messages = options.messages
+        self._standalone_message: journal.Message | None = None
         """The non-transactional emitted message at the current timestamp, if any."""
-        shown = {name: session.settings.show(name) for name in _OF_TEXT}
-        self._form_of = partial(_form_of, shown, options.binary, session.context())
+        setting_values = {name: session.settings.show(name) for name in _OF_TEXT}
+        self._form_of = partial(_form_of, setting_values, options.binary, session.context())
         self._encoding = session.settings.client_encoding
         self._described: dict[int, bytes] = {}
         self._former_names: Mapping[int, journal.Renamed] = {}
@@ -160,7 +160,7 @@ class Decoder:
         Call this once everything up to `_start` is decoded.
         """
         slot, positions = self._slot, self.positions
-        start = max(slot.confirmed, Timestamp(positions.meant_by(self._start)))
+        start = max(slot.confirmed, Timestamp(positions.resolve_confirmation(self._start)))
         if start < self._start != positions.last_commit:
             kept, numbering = positions.restart(slot.confirmed, self.position)
             if kept > slot.kept:  # the slot may no longer retain the versions at its old position
@@ -176,7 +176,7 @@ class Decoder:
         await feed.fill(until)
         while due := await feed.due(until):
             old = self._era
-            if small := _small_ones(due):
+            if small := _small_transactions(due):
                 await self._decode_small(small)
             else:
                 async for batch in self._decode_one(due[0][0]):
@@ -195,21 +195,21 @@ class Decoder:
         """Decode several transactions together. `hints` must contain all their hints, and no catalog changes."""
         era = self._era
         read = await read_changes(self._coordinator.client, [hint for hint in hints if era.spans.table_of(hint[1])])
-        changes = {timestamp: list(some) for timestamp, some in groupby(read, key=attrgetter("timestamp"))}
-        for timestamp, own in groupby(hints, key=itemgetter(0)):
+        changes = {timestamp: list(chunk) for timestamp, chunk in groupby(read, key=attrgetter("timestamp"))}
+        for timestamp, txn_hints in groupby(hints, key=itemgetter(0)):
             self._timestamp = timestamp
             found = [(era.sent(era.spans.table_of(one.key) or 0), one) for one in changes.get(timestamp, ())]
-            entries = journal.EntryReader().read(key for _, key in own if self._is_piece(key))
+            entries = journal.EntryReader().read(key for _, key in txn_hints if self._is_piece(key))
             journaled = self._wanted(entries, era.storages, era.sent)
-            async for _ in self._rows(partial(_at_once, found), partial(_at_once, journaled)):
+            async for _ in self._rows(partial(_single_chunk, found), partial(_single_chunk, journaled)):
                 pass  # everything is sent in one batch
             self._commit()
 
     async def _decode_one(self, timestamp: Timestamp) -> Batches:
         """Decode one transaction, which may be of any size and may have changed the catalog."""
         self._timestamp, old = timestamp, self._era
-        of_catalog = self._read((timestamp, CATALOG[0]), (timestamp, CATALOG[1]), _of_catalog)
-        redefined = [_redefinition(one) async for some in of_catalog for one in some]
+        catalog_changes = self._read((timestamp, CATALOG[0]), (timestamp, CATALOG[1]), _is_catalog_key)
+        redefined = [_redefinition(one) async for chunk in catalog_changes for one in chunk]
         new = self._era = old.after(redefined)
         replacements = Replacements(timestamp, old, new)
         if redefined:
@@ -224,27 +224,27 @@ class Decoder:
         last_eras = {oid: one.era for one in replaced for oid in one.entry.tables if _same_storage(old, one.era, oid)}
         tables = new.changed_tables() if redefined else []
         before = {table.id: old.catalog.table_by_id(table.id) for table in tables}
-        unnoted = [table for table in tables if not replacements.has(table.id)]
-        refilled = [new.sent(table.id) for table in unnoted if _is_refilled(before[table.id], table)]
-        left_out: set[int] = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
+        unjournaled = [table for table in tables if not replacements.has(table.id)]
+        refilled = [new.sent(table.id) for table in unjournaled if _is_refilled(before[table.id], table)]
+        excluded: set[int] = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
         # Without a journal entry, rows of a previous storage may be encoded in a layout that neither era's catalog has.
-        left_out |= replacements.unpublished
+        excluded |= replacements.unpublished
         journaled = followed.copy()
         for oid in new.changed if redefined else ():
-            if oid in old.tables and oid not in last_eras and (oid in left_out or not new.catalog.table_by_id(oid)):
+            if oid in old.tables and oid not in last_eras and (oid in excluded or not new.catalog.table_by_id(oid)):
                 journaled.discard(storage_number(old.tables[oid]))
 
         def table_of(key: bytes) -> int | None:
             oid = old.spans.table_of(key)
-            return None if oid in left_out else oid
+            return None if oid in excluded else oid
 
         def sent(oid: int) -> SentTable:
             era = new if _same_storage(old, new, oid) else last_eras.get(oid, old)
             return era.sent(oid) if oid in era.tables else old.sent(oid, era.catalog.table_by_id(oid))
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
-            async for some in self._read((timestamp, b""), behind(timestamp), table_of):
-                yield [(sent(table_of(change.key) or 0), change) for change in some]
+            async for chunk in self._read((timestamp, b""), behind(timestamp), table_of):
+                yield [(sent(table_of(change.key) or 0), change) for change in chunk]
 
         async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
             yield self._take_messages()
@@ -280,22 +280,22 @@ class Decoder:
                     yield
 
         replay, has_late = Replay(self._send), False
-        async for some in entries():
-            has_late = has_late or any(map(_is_late, some))
-            for table, step in _steps(some):
+        async for chunk in entries():
+            has_late = has_late or any(map(_is_late, chunk))
+            for table, step in _steps(chunk):
                 replay.learn(table, step)
         if replay.has_steps:
             async for _ in net(replay.earlier):
                 yield
-            async for some in entries():
-                for table, step in _steps(some):
+            async for chunk in entries():
+                for table, step in _steps(chunk):
                     (replay.prepare if step.late else replay.send)(table, step)
                 yield
         async for _ in net(replay.later if replay.has_steps else _whole_change):
             yield
         if has_late:
-            async for some in entries():
-                self._send_late(replay, some)
+            async for chunk in entries():
+                self._send_late(replay, chunk)
                 yield
         if has_late and replay.has_steps:
             async for _ in net(replay.last):
@@ -305,10 +305,10 @@ class Decoder:
         for entry in filter(_is_late, entries):
             if not isinstance(entry, journal.Message):
                 replay.send(*entry)
-            elif entry.transactional or self._alone is not None:
+            elif entry.transactional or self._standalone_message is not None:
                 self._emit(entry)
             else:
-                self._alone = entry
+                self._standalone_message = entry
 
     async def _read(self, low: Hint, high: Hint, wanted: Callable[[bytes], object]) -> AsyncIterator[list[Change]]:
         async for hints in self._feed.hints(low, high):
@@ -325,13 +325,13 @@ class Decoder:
         self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
     ) -> list[Noted]:
         """Select the emitted messages, if requested, and the steps in `storages`, which maps storages to table OIDs."""
-        wanted: list[Noted] = []
+        selected: list[Noted] = []
         for entry in entries:
             if isinstance(entry, journal.Step) and entry.storage in storages:
-                wanted.append((sent(storages[entry.storage]), entry))
-            elif isinstance(entry, journal.Message) and self._wants_emitted:
-                wanted.append(entry)
-        return wanted
+                selected.append((sent(storages[entry.storage]), entry))
+            elif isinstance(entry, journal.Message) and self._include_messages:
+                selected.append(entry)
+        return selected
 
     # ---- new storages ----------------------------------------------------------------------------
 
@@ -351,10 +351,10 @@ class Decoder:
         if not oids:
             return
         bounds = min(origins[oid].steps_from for oid in oids), end
-        if kept := {storage_number(era.tables[oid]): oid for oid in oids if not origins[oid].is_fresh}:
+        if rewritten := {storage_number(era.tables[oid]): oid for oid in oids if not origins[oid].is_fresh}:
             replay = Replay(self._send)
-            async for some in self._entries(kept, era.sent, bounds):  # the journal has all their changes
-                for table, step in _steps(some):
+            async for chunk in self._entries(rewritten, era.sent, bounds):  # the journal has all their changes
+                for table, step in _steps(chunk):
                     replay.send(table, replace(step, rewrites=False))
                 yield
         if fresh := [oid for oid in oids if origins[oid].is_fresh]:
@@ -414,8 +414,8 @@ class Decoder:
                     yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
 
         async def steps() -> Portions[Noted]:
-            async for some in self._entries(storages, era.sent, bounds):
-                yield [(table, replace(step, rewrites=True)) for table, step in _steps(some)]
+            async for chunk in self._entries(storages, era.sent, bounds):
+                yield [(table, replace(step, rewrites=True)) for table, step in _steps(chunk)]
 
         return self._rows(changes, steps)
 
@@ -462,7 +462,7 @@ class Decoder:
             self._messages.append(pgoutput.data_header(position, self._now_us) + message)
 
     def _commit(self) -> None:
-        timestamp, alone, self._alone = self._timestamp, self._alone, None
+        timestamp, alone, self._standalone_message = self._timestamp, self._standalone_message, None
         if self.is_inside:
             if alone is not None:  # a non-transactional message cannot end at the same LSN as this transaction
                 self._emit(alone)
@@ -480,9 +480,9 @@ class Decoder:
         return messages
 
 
-def _form_of(shown: Mapping[str, str], binary: bool, context: ExecContext, catalog: CatalogSnapshot) -> Format:
+def _form_of(setting_values: Mapping[str, str], binary: bool, context: ExecContext, catalog: CatalogSnapshot) -> Format:
     """Return the output format for an era. Enum values use the labels that they had in that era."""
-    settings = Settings(shown)
+    settings = Settings(setting_values)
     functions = CatalogFunctions(catalog, (), settings)
     settings.catalog_now = lambda: functions
     return Format(settings, binary, context)
@@ -494,9 +494,9 @@ def _same_storage(one: Era, other: Era, oid: int) -> bool:
     return oid in one.tables and later is not None and storage_number(one.tables[oid]) == storage_number(later)
 
 
-def _small_ones(due: list[Hint]) -> list[Hint]:
+def _small_transactions(due: list[Hint]) -> list[Hint]:
     """Return the hints of the leading transactions that are complete in `due` and do not change the catalog."""
-    cut = next((timestamp for timestamp, key in due if _of_catalog(key)), due[-1][0] + (len(due) < BATCH))
+    cut = next((timestamp for timestamp, key in due if _is_catalog_key(key)), due[-1][0] + (len(due) < BATCH))
     return due[: bisect_left(due, (cut, b""))]
 
 
@@ -508,7 +508,7 @@ def _is_late(entry: Noted) -> bool:
     return isinstance(entry, journal.Message) or entry[1].late
 
 
-async def _at_once[T](items: list[T]) -> Portions[T]:
+async def _single_chunk[T](items: list[T]) -> Portions[T]:
     yield items
 
 

@@ -73,7 +73,7 @@ class Era:
         self.tables: SharedMap[int, Table] = old.tables.copy() if old else SharedMap()
         self.storages: SharedMap[int, int] = old.storages.copy() if old else SharedMap()
         """Table OIDs by storage number."""
-        self._by: SharedMap[int, list[Published]] = old._by.copy() if old else SharedMap()
+        self._published_by: SharedMap[int, list[Published]] = old._published_by.copy() if old else SharedMap()
         self._names, self._form_of = names, form_of
         self._form: Format | None = None
         self._sent: dict[tuple[int, int], SentTable] = {}
@@ -86,7 +86,7 @@ class Era:
             changed = set(self.tables).union(*(coverage.candidates(catalog) for coverage in self._coverages))
         self.changed: list[int] = sorted(changed)
         """The tables whose definition or publication may differ from the previous era."""
-        self._look_at_changed()
+        self._refresh_changed()
         self._spans: Spans | None = old._spans if old is not None and old.storages == self.storages else None
 
     def after(self, changes: Sequence[Change]) -> Era:
@@ -100,14 +100,14 @@ class Era:
             self._spans = Spans(self.tables.values(), CATALOG, *journal.spans(self.catalog.database.id))
         return self._spans
 
-    def _look_at_changed(self) -> None:
+    def _refresh_changed(self) -> None:
         for oid in each(self.changed):
             if (before := self.tables.discard(oid)) is not None:
-                del self._by[oid], self.storages[storage_number(before)]
+                del self._published_by[oid], self.storages[storage_number(before)]
         for table in filter(None, map(self.catalog.table_by_id, each(self.changed))):
-            by = [one for coverage in self._coverages if (one := coverage.of(self.catalog, table))]
-            if by and (table.partitioning is None or any(one.publication.via_root for one in by)):
-                self._by[table.id], self.tables[table.id] = by, table
+            published_by = [one for coverage in self._coverages if (one := coverage.of(self.catalog, table))]
+            if published_by and (table.partitioning is None or any(one.publication.via_root for one in published_by)):
+                self._published_by[table.id], self.tables[table.id] = published_by, table
                 self.storages[storage_number(table)] = table.id
 
     def changed_tables(self) -> list[Table]:
@@ -121,10 +121,10 @@ class Era:
         of its row layouts can be decoded too.
         """
         table = self.tables[oid]
-        known = oid, len((later or table).layouts)
-        if known not in self._sent:
+        cache_key = oid, len((later or table).layouts)
+        if cache_key not in self._sent:
             self._form = self._form or self._form_of(self.catalog)
             if later is not None and later.layouts != table.layouts:
                 table = replace(table, layouts=(*later.layouts, table.layouts[-1]))
-            self._sent[known] = SentTable(self.catalog, table, self._by[oid], self._form)
-        return self._sent[known]
+            self._sent[cache_key] = SentTable(self.catalog, table, self._published_by[oid], self._form)
+        return self._sent[cache_key]

@@ -49,17 +49,17 @@ class _Answer:
 
     async def fill(self, decoder: Decoder, last: Timestamp, enough: int | None) -> Timestamp:
         """Read whole transactions up to `last`, or until there are `enough` rows. Returns their end position."""
-        count = number = position = 0
+        count = xid = position = 0
         async with aclosing(decoder.messages(last)) as batches:
             async for batch in batches:
                 for message in each(batch):
                     kind = message[pgoutput.DATA_HEADER]
                     position = pgoutput.read_data_header(message)[0] or position  # a table description has none
-                    number = pgoutput.read_number(message) if kind == pgoutput.BEGIN else number
-                    self._add((position, number, message[pgoutput.DATA_HEADER :]))
+                    xid = pgoutput.read_xid(message) if kind == pgoutput.BEGIN else xid
+                    self._add((position, xid, message[pgoutput.DATA_HEADER :]))
                     count += 1
-                    number = 0 if kind == pgoutput.COMMIT else number
-                    if not number and enough and count >= enough:
+                    xid = 0 if kind == pgoutput.COMMIT else xid
+                    if not xid and enough and count >= enough:
                         return Timestamp(position)
         return min(decoder.position, last)
 
@@ -93,11 +93,11 @@ class ReplicationFunctions:
         if consumes and ATTEMPT in session.savepoints:  # a retry of the statement would miss the changes
             hint = "Store the changes with a plain INSERT ... SELECT first, or peek at them and advance the slot."
             raise unsupported("consuming a slot in a statement that locks rows or has changes in WITH", hint=hint)
-        slot, answer = await slots.take(name), _Answer(session.instance.spill)
+        slot, result = await slots.take(name), _Answer(session.instance.spill)
         try:
             options = options_of(session.catalog, given)
             with closing(await Decoder.open(session, options, slot, Timestamp(0))) as decoder:
-                end = await answer.fill(decoder, Timestamp(last or INFINITY), enough)
+                end = await result.fill(decoder, Timestamp(last or INFINITY), enough)
             if consumes:
                 session.has_lasting_effects = session.has_committed = True
                 await slots.confirm(name, max(end, slot.confirmed), decoder.positions, decoder.position)
@@ -105,14 +105,14 @@ class ReplicationFunctions:
                 await slots.note_peek(name, decoder.positions)
         finally:
             slots.give_back(slot)
-        return iter(answer)
+        return iter(result)
 
     async def emit(self, prefix: str, content: bytes, *, transactional: bool) -> Timestamp:
         """Write a message for the database's slots, and return a position. Raises: 25006, 53100."""
         session, coordinator = self._session, self._session.coordinator
         if session.in_recovery or (transactional and session.read_only):
             raise read_only.refusal("pg_logical_emit_message()", session.read_only_hint)
-        coordinator.check_room()  # journal entries are deletions, which are otherwise allowed on a full disk
+        coordinator.check_disk_space()  # journal entries are deletions, which are otherwise allowed on a full disk
 
         async def write(transaction: Transaction) -> Transaction:
             write_entries(transaction, session.catalog.database.id, [Message(prefix, content, transactional)])

@@ -24,30 +24,30 @@ class Options(NamedTuple):
     messages: bool
 
 
-def is_on(given: Mapping[str, str], name: str) -> bool:
+def is_on(options: Mapping[str, str], name: str) -> bool:
     """Whether a Boolean option is present with a value other than off."""
-    return given.get(name, "off").lower() not in ("off", "false", "0")
+    return options.get(name, "off").lower() not in ("off", "false", "0")
 
 
-def options_of(catalog: CatalogSnapshot, given: Mapping[str, str]) -> Options:
+def options_of(catalog: CatalogSnapshot, options: Mapping[str, str]) -> Options:
     """Validate and return the options that a consumer has passed. Raises: 22023, 0A000, 42704, 54000."""
-    for name, value in given.items():
+    for name, value in options.items():
         if name not in _KNOWN:
             raise QueryError(f"unrecognized pgoutput option: {abridged(name)}", "22023")
         if len(value) > TEXT_MAX:
             raise QueryError(f"the value of pgoutput option {name} is too long", "54000")
-    if given.get("origin", "any").lower() != "any":
+    if options.get("origin", "any").lower() != "any":
         raise unsupported("an origin other than any", hint="Changes do not record their origin.")
-    version = given.get("proto_version", "0")
+    version = options.get("proto_version", "0")
     if version not in map(str, range(1, _VERSION_MAX + 1)):
         raise QueryError(
             f"client sent proto_version={version} but we only support protocols 1 to {_VERSION_MAX}", "0A000"
         )
-    listed = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', given.get("publication_names", ""))
+    listed = re.findall(r'"((?:[^"]|"")*+)"|([^\s,]+)', options.get("publication_names", ""))
     names = [quoted.replace('""', '"') or plain.lower() for quoted, plain in listed]
     if not names:
         raise QueryError("publication_names parameter missing", "22023")
     for name in names:
         if catalog.objects.named(Publication, 0, name) is None:
             raise QueryError(f'publication "{name}" does not exist', "42704")
-    return Options(names, is_on(given, "binary"), is_on(given, "messages"))
+    return Options(names, is_on(options, "binary"), is_on(options, "messages"))

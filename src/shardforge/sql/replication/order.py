@@ -33,7 +33,7 @@ type Versions = tuple[bytes | None, bytes | None]
 
 TAKEN_MAX: Final = 200_000
 """The maximum number of newly taken unique values to track per transaction. Beyond it, all values count as taken."""
-_APART: Final = {"insert", "delete"}
+_SPLIT_ACTIONS: Final = {"insert", "delete"}
 """The actions that must be published for an update to be split into a delete and an insert."""
 
 
@@ -51,8 +51,8 @@ class Order:
         """Yield the passes that are needed. One is enough unless a table has a secondary unique index."""
         yield self._first
         if self._moves:
-            yield self._give_up
-            yield self._move
+            yield self._free_keys_pass
+            yield self._move_keys_pass
         if self._inserts:
             yield self._insert
 
@@ -74,23 +74,23 @@ class Order:
                 self._taken |= keys - table.unique_keys(old)
                 self._taken = None if len(self._taken) > TAKEN_MAX else self._taken
 
-    def _give_up(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+    def _free_keys_pass(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
         if (moved := self._moved(table, before, after)) and moved[2]:
             self._send(table, table.delete(moved[0]))
 
-    def _move(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
+    def _move_keys_pass(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
         if moved := self._moved(table, before, after):
-            old, new, apart = moved
-            self._send(table, table.insert(new) if apart else table.update(old, new))
+            old, new, is_split = moved
+            self._send(table, table.insert(new) if is_split else table.update(old, new))
 
     def _moved(self, table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row, Row, bool] | None:
         """For an update of unique keys, return both rows and whether it is sent as a delete and an insert."""
         old, new = _visible(table, before, after) if table.unique else (None, None)
-        if old is None or new is None or (had := table.unique_keys(old)) == (has := table.unique_keys(new)):
+        if old is None or new is None or (old_keys := table.unique_keys(old)) == (has := table.unique_keys(new)):
             return None
         taken, alone = self._taken, self._moves == 1
-        wanted = not alone and any(taken is None or key in taken or key.startswith(OPAQUE) for key in had - has)
-        return old, new, wanted and table.actions >= _APART
+        wanted = not alone and any(taken is None or key in taken or key.startswith(OPAQUE) for key in old_keys - has)
+        return old, new, wanted and table.actions >= _SPLIT_ACTIONS
 
     def _insert(self, table: SentTable, before: bytes | None, after: bytes | None) -> None:
         old, new = _visible(table, before, after) if table.unique else (None, None)
@@ -165,7 +165,7 @@ class Replay:
         """Send the next step."""
         self.prepare(table, step)
         old, new = _visible(table, step.old, step.new)
-        if step.part is not Part.WHOLE and table.actions >= _APART:
+        if step.part is not Part.WHOLE and table.actions >= _SPLIT_ACTIONS:
             old, new = (old, None) if step.part is Part.LEAVES else (None, new)
         elif step.part is Part.LEAVES:
             return

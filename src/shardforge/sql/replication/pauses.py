@@ -25,12 +25,12 @@ LEASE_NS: Final = 10_000_000_000
 """How long a pause lasts unless the client renews it."""
 
 
-async def _pause(instance: Instance, asked: tuple[int, int, int]) -> int:
+async def _pause(instance: Instance, request: tuple[int, int, int]) -> int:
     """Pause the worker if it runs in this process.
 
     Returns the position before which it has applied everything, or 0 if it does not run here.
     """
-    subscription, position, lease_ns = asked
+    subscription, position, lease_ns = request
     attempts, receiving = instance.attempts.get(subscription), instance.receiving.get(subscription)
     if attempts is None:
         return 0

@@ -21,7 +21,7 @@ UPDATE: Final = ord("U")
 DELETE: Final = ord("D")
 TRUNCATE: Final = ord("T")
 MESSAGE: Final = ord("M")
-OF_ROWS: Final = (INSERT, UPDATE, DELETE)
+ROW_CHANGE_KINDS: Final = (INSERT, UPDATE, DELETE)
 LSN_FORM: Final = re.compile(r"[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}")
 """The format that `lsn_of` accepts."""
 DATA_HEADER: Final = 25
@@ -120,8 +120,8 @@ def read_status(message: bytes) -> tuple[int, int, int, bool] | None:
         raise NetworkError(f'unexpected message type "{message[:1].decode("latin-1")}"', "08P01")
     if len(message) < _STATUS.size:
         raise NetworkError("invalid standby status update", "08P01")
-    _, written, flushed, applied, _, answer = _STATUS.unpack_from(message)
-    return written, flushed, applied, answer
+    _, written, flushed, applied, _, reply_requested = _STATUS.unpack_from(message)
+    return written, flushed, applied, reply_requested
 
 
 def lsn_text(position: int) -> str:
@@ -149,10 +149,10 @@ def read_begin(message: bytes) -> int:
     return position
 
 
-def read_number(message: bytes) -> int:
+def read_xid(message: bytes) -> int:
     """Return the transaction ID from a BEGIN message."""
-    number: int = _BEGIN.unpack_from(message, DATA_HEADER)[3]
-    return number
+    xid: int = _BEGIN.unpack_from(message, DATA_HEADER)[3]
+    return xid
 
 
 def commit(position: int, end: int, commit_us: int) -> bytes:
@@ -268,5 +268,5 @@ def truncate(oids: Sequence[int], *, restart: bool) -> bytes:
 def read_truncate(message: bytes) -> tuple[list[int], bool]:
     """Return the tables of a TRUNCATE, and whether their sequences restart."""
     count = _read_uint32(message, DATA_HEADER + 1)
-    oids = [_read_uint32(message, DATA_HEADER + 6 + 4 * place) for place in range(count)]
+    oids = [_read_uint32(message, DATA_HEADER + 6 + 4 * index) for index in range(count)]
     return oids, bool(message[DATA_HEADER + 5] & _RESTART_IDENTITY)

@@ -81,9 +81,9 @@ class Replacements:
         for entry, end in self._entries:
             yield_point()
             writer = journal.writer_of(end[1])
-            waiting, changes = self._definitions[writer], []
-            while waiting and waiting[0].number <= entry.definitions:
-                one = waiting.popleft()
+            definitions, changes = self._definitions[writer], []
+            while definitions and definitions[0].number <= entry.definitions:
+                one = definitions.popleft()
                 changes.append(
                     Change(one.kind, one.database, one.oid, codec.decode_row(one.row)[1] if one.row else None)
                 )
@@ -93,7 +93,7 @@ class Replacements:
                 self.unpublished.update(oid for oid in entry.tables if oid not in era.tables and oid not in stay)
                 continue
             tables = {oid: cause for oid, cause in entry.tables.items() if not self._is_transient(oid)}
-            senders = {oid: self._sender(era, oid) for oid in tables}
+            senders = {oid: self._truncate_era(era, oid) for oid in tables}
             truncated = [oid for oid, cause in tables.items() if cause is Cause.TRUNCATE]
             emptied = [sender.sent(oid) for oid in truncated if (sender := senders[oid])]
             yield Replacement(entry, era, emptied, {oid: self.origin(oid) for oid in tables}, end)
@@ -111,7 +111,7 @@ class Replacements:
         """
         return self._old.catalog.table_by_id(oid) is None and self._new.catalog.table_by_id(oid) is None
 
-    def _sender(self, era: Era, oid: int) -> Era | None:
+    def _truncate_era(self, era: Era, oid: int) -> Era | None:
         """Return the era with which to send a table's TRUNCATE for a statement that ran in `era`, or None if none is
         sent.
 

@@ -44,9 +44,9 @@ class Sender:
         self._state = session.sending[slot.name]
         self._state.streams, self._state.sent, self._state.heard_us = True, decoder.sent, self._clock.wall_us()
         self._state.flushed = 0
-        self._is_between = False
+        self._between_transactions = False
         """Whether the stream is between transactions: the last write ended one, or there is nothing left to write."""
-        self._heard_ns = self._stored_ns = self._clock.monotonic_ns()
+        self._last_received_ns = self._stored_ns = self._clock.monotonic_ns()
         self._timeout_seconds = milliseconds(session.settings.show("wal_sender_timeout")) / 1000 or math.inf
         """A consumer that is silent for this time is considered disconnected."""
         self._asked = Signal()
@@ -55,11 +55,11 @@ class Sender:
     def hear(self, message: bytes) -> None:
         """Handle a message from the consumer. Raises: 08P01."""
         state = self._state
-        self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
+        self._last_received_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
         if (status := pgoutput.read_status(message)) is not None:
-            state.written, flushed, state.applied, answer = status
-            state.flushed = max(state.flushed, min(self._decoder.positions.meant_by(flushed), state.sent))
-            if answer or self._has_confirmed:
+            state.written, flushed, state.applied, reply_requested = status
+            state.flushed = max(state.flushed, min(self._decoder.positions.resolve_confirmation(flushed), state.sent))
+            if reply_requested or self._has_new_confirmation:
                 self._asked.send()
 
     async def run(self, write: Write) -> None:
@@ -80,9 +80,9 @@ class Sender:
                         # With the lock held, no keepalive can be sent ahead of this batch.
                         self._state.sent = decoder.sent
                         if batch:
-                            self._is_between = not decoder.is_inside
+                            self._between_transactions = not decoder.is_inside
                         await write(batch)
-            self._state.sent, self._is_between = decoder.sent, True
+            self._state.sent, self._between_transactions = decoder.sent, True
             await decoder.wait(KEEPALIVE_SECONDS / 2)
 
     async def _keep_alive(self, write: Write) -> None:
@@ -97,7 +97,7 @@ class Sender:
                 # has confirmed, which can be true of a row while earlier transactions are still in the application's
                 # queue. psycopg2 confirms it before the first message, so that dlt would resume after rows that it has
                 # not stored yet.
-                position = self._state.sent if self._is_between else self._slot.confirmed
+                position = self._state.sent if self._between_transactions else self._slot.confirmed
                 await write([pgoutput.keepalive(position, now_us, answer=silent)])
             pause = self._timeout_seconds / 8  # request a reply in time, even with a short timeout
             await self._clock.sleep(min(ANSWER_SECONDS, pause))
@@ -109,15 +109,15 @@ class Sender:
             await self._clock.sleep(2 * ANSWER_SECONDS)
             if self._silence_seconds > self._timeout_seconds:
                 raise NetworkError("terminating walsender process due to replication timeout", "08006")
-            if self._has_confirmed or self._clock.monotonic_ns() - self._stored_ns > IDLE_SECONDS * 1e9:
+            if self._has_new_confirmation or self._clock.monotonic_ns() - self._stored_ns > IDLE_SECONDS * 1e9:
                 await self._store()
 
     @property
     def _silence_seconds(self) -> float:
-        return (self._clock.monotonic_ns() - self._heard_ns) / 1e9
+        return (self._clock.monotonic_ns() - self._last_received_ns) / 1e9
 
     @property
-    def _has_confirmed(self) -> bool:
+    def _has_new_confirmation(self) -> bool:
         """Whether the consumer has confirmed changes that the slot still retains."""
         return self._slot.confirmed < min(self._state.flushed, self._decoder.positions.last_commit)
 

@@ -51,7 +51,7 @@ log = logging.getLogger("shardforge.replication")
 
 
 async def _is_used(instance: Instance, slot: Slot) -> bool:
-    found = await SENDING.ask_home(instance, slot.user, None) if slot.user else None
+    found = await SENDING.ask_session_owner(instance, slot.user, None) if slot.user else None
     return any(one.slot == slot.name and one.process_id == slot.user for one in found or ())
 
 
@@ -62,7 +62,7 @@ def _refuse_electric(name: str) -> None:
         raise unsupported("a slot for Electric", hint=hint)
 
 
-def _lost(slot: Slot) -> QueryError:
+def _invalidated_error(slot: Slot) -> QueryError:
     message = f'cannot read from logical replication slot "{slot.name}"'
     hint = "Drop the slot, and copy the tables again."
     return QueryError(message, "55000", detail=f"This slot has been invalidated because {slot.lost}.", hint=hint)
@@ -77,7 +77,7 @@ class SessionSlots:
     async def create(self, name: str, plugin: str, *, temporary: bool) -> Timestamp:
         """Create a slot and return its position. Raises: 42710, 53400, 0A000."""
         session, coordinator = self._session, self._session.coordinator
-        self._require_rights()
+        self._require_privileges()
         slots.check_name(name)
         _refuse_electric(name)
         if plugin != PLUGIN:
@@ -106,23 +106,23 @@ class SessionSlots:
     async def take(self, name: str) -> Slot:
         """Acquire a slot of this database until `give_back` is called. Raises: 42704, 55006, 55000."""
         session = self._session
-        self._require_rights()
+        self._require_privileges()
         _refuse_electric(name)
 
-        async def taken(slot: Slot | None) -> Slot:
+        async def acquire(slot: Slot | None) -> Slot:
             slot = await self._require_free(name, slot)
             if slot.database != session.catalog.database.id:
                 raise QueryError(f'replication slot "{name}" was not created in this database', "55000")
             if slot.lost:
-                raise _lost(slot)
+                raise _invalidated_error(slot)
             session.sending.setdefault(name, Sending(name, session.process_id))
             return replace(slot, user=session.process_id)
 
-        had = name in session.sending
+        was_held = name in session.sending
         try:
-            slot = await self._when_free(name, taken, PATIENCE_SECONDS)
+            slot = await self._when_free(name, acquire, PATIENCE_SECONDS)
         except BaseException:
-            if not had:
+            if not was_held:
                 session.sending.pop(name, None)
             raise
         assert slot is not None, "it is not dropped"
@@ -163,7 +163,7 @@ class SessionSlots:
             if slot is None or slot.user != self._session.process_id:
                 raise QueryError(f'replication slot "{name}" was taken by another session', "55006")
             if slot.lost:
-                raise _lost(slot)
+                raise _invalidated_error(slot)
             return change(slot)
 
         slot = await change_slot(self._session.coordinator, name, changed)
@@ -186,7 +186,7 @@ class SessionSlots:
 
     async def drop(self, name: str, *, wait: bool = False) -> None:
         """Drop a slot. Raises: 42704, or 55006 if another session holds it and `wait` is not set."""
-        self._require_rights()
+        self._require_privileges()
 
         async def dropped(slot: Slot | None) -> None:
             await self._require_free(name, slot)
@@ -203,14 +203,14 @@ class SessionSlots:
     async def _require_free(self, name: str, slot: Slot | None) -> Slot:
         """Return the slot if it exists and no other session holds it. Raises: 55006, 42704."""
         session = self._session
-        own = slot is not None and slot.user == session.process_id
-        if slot is not None and not own and await _is_used(session.instance, slot):
+        is_ours = slot is not None and slot.user == session.process_id
+        if slot is not None and not is_ours and await _is_used(session.instance, slot):
             raise QueryError(f'replication slot "{name}" is active for PID {slot.user}', "55006")
-        if slot is None or (slot.temporary and not own):
+        if slot is None or (slot.temporary and not is_ours):
             raise QueryError(f'replication slot "{name}" does not exist', "42704")
         return slot
 
-    def _require_rights(self) -> None:
+    def _require_privileges(self) -> None:
         """Raise an error unless the user may use slots, and the node can write."""
         session = self._session
         if session.access is not None and not session.access.role.replication:
@@ -236,23 +236,23 @@ async def _review(instance: Instance, warned: set[tuple[str, Timestamp]]) -> Non
     used = {one.slot for process in await SENDING.ask_all(instance, None) for one in process} if found else ()
     instance.slot_states = [SlotState(slot, _age(instance, slot), slot.name in used) for slot in found]
     limit = instance.config.replication.slot_keep_sec
-    behind = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
-    for name, _ in sorted(behind - warned):
+    lagging = {(slot.name, slot.kept) for slot in found if not slot.lost and _age(instance, slot) > limit / 2}
+    for name, _ in sorted(lagging - warned):
         log.warning('replication slot "%s" is %d s behind, and will be invalidated at %d s', name, limit // 2, limit)
     warned.clear()
-    warned.update(behind)
+    warned.update(lagging)
     for slot in found:
-        if await _after_review(instance, slot) != slot:
-            left = await change_slot(coordinator, slot.name, partial(_after_review, instance))
-            if left is not None and left.lost:
-                log.warning('replication slot "%s" was invalidated because %s', left.name, left.lost)
+        if await _reviewed_slot(instance, slot) != slot:
+            updated = await change_slot(coordinator, slot.name, partial(_reviewed_slot, instance))
+            if updated is not None and updated.lost:
+                log.warning('replication slot "%s" was invalidated because %s', updated.name, updated.lost)
 
 
 def _age(instance: Instance, slot: Slot) -> float:
     return instance.store.coordinator.oracle.age_us(slot.kept) / 1e6
 
 
-async def _after_review(instance: Instance, slot: Slot | None) -> Slot | None:
+async def _reviewed_slot(instance: Instance, slot: Slot | None) -> Slot | None:
     """Return the slot as it should be now: unchanged, marked as lost, or None if it is to be dropped."""
     if slot is None or (slot.temporary and not await _is_used(instance, slot)):
         return None

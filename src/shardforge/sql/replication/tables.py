@@ -71,14 +71,14 @@ class SentTable:
             for index in unique
             if _runs_code(index.index)
         ]
-        places = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
+        positions = {column.name: writer.position[column.id] for column in table.columns if not column.dropped}
         identity = identity_names(table)
         self.identified = bool(identity) or table.replica_identity == "f"
         self._context, self._form = form.context, b"b" if form.binary else b"t"
-        self._fields = [(places[column.name], _writer(column.type_oid, form)) for column in columns]
+        self._fields = [(positions[column.name], _writer(column.type_oid, form)) for column in columns]
         self._full = table.replica_identity == "f" or not identity
         self._keys = [self._full or column.name in identity for column in columns]
-        layout = {ColumnId(column.id): places[column.name] for column in shown.columns if column.name in places}
+        layout = {ColumnId(column.id): positions[column.name] for column in shown.columns if column.name in positions}
         self._filters: dict[str, list[Callable[[Row, Any], Any]]] = {}
         as_in_queries = replace(shown, text_order=catalog.database.text_order)
         version = catalog.database.postgresql_version
@@ -90,8 +90,8 @@ class SentTable:
                 ]
 
         self._columns, self._identity_names, self._encoding = columns, identity, form.settings.client_encoding
-        self._own_names = Renamed(shown.id, *catalog.qualified_name(shown))
-        self._names = self._own_names
+        self._current_names = Renamed(shown.id, *catalog.qualified_name(shown))
+        self._names = self._current_names
         self._descriptions = self._describe(full=False), self._describe(full=not self.identified)
 
     def _describe(self, *, full: bool) -> bytes:
@@ -115,7 +115,7 @@ class SentTable:
         `identifies` is set for an update or a delete. If the table no longer has a replica identity, all columns then
         identify the row.
         """
-        names = self._own_names if former is None else former
+        names = self._current_names if former is None else former
         if names is not self._names:
             self._names = names
             self._descriptions = self._describe(full=False), self._describe(full=not self.identified)
@@ -144,12 +144,12 @@ class SentTable:
 
         It includes the old identity if that is the whole row or has changed.
         """
-        values, moved = self._values(new), self._full
+        values, identity_changed = self._values(new), self._full
         for key, (at, write), value in zip(self._keys, self._fields, values, strict=True):
             # Compare the output forms: equal values such as 1.0 and 1.00 print differently, and a subscriber may store
             # text.
-            moved = moved or (key and value != (None if old[at] is None else write(old[at])))
-        before = self._identity(old) if moved else b""
+            identity_changed = identity_changed or (key and value != (None if old[at] is None else write(old[at])))
+        before = self._identity(old) if identity_changed else b""
         return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(values, self._form)
 
     def delete(self, row: Row) -> bytes:

@@ -62,7 +62,7 @@ def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequ
     `declared` has the types that the aggregate declares for those arguments. `element` is the SQL domain that
     `anyelement` resolves to, or 0.
     """
-    args = tuple(Param(place, oid) for place, oid in enumerate(types))
+    args = tuple(Param(index, oid) for index, oid in enumerate(types))
     pairs = zip(row.proargtypes, declared, strict=False)
     agrees = all(declared_domain(own, element) in (0, declared_domain(given, element)) for own, given in pairs)
     call = Call(row.oid, args, result, volatile=row.provolatile, strict=row.proisstrict, name=row.proname)
@@ -114,19 +114,19 @@ def _value_of(caller: Caller, routine: Routine, use: CallSite, last: GrowingFram
     declared.insert(0, aggregate.state_type)
     step = _Step(_call(transition, (state_type, *types), state_type, declared, use.domain), use.collation, caller)
     progress, frames = last.unfolded()
-    state, begun = progress or (None, aggregate.initial is not None or not transition.proisstrict)
+    state, has_state = progress or (None, aggregate.initial is not None or not transition.proisstrict)
     if progress is None and aggregate.initial is not None:
         state = input_function(state_type, caller.evaluation.settings)(aggregate.initial)
     for frame in each(frames):
         for values in frame.rows:
             if transition.proisstrict and None in values:
                 continue
-            if begun:
+            if has_state:
                 state = step(state, *values)
             else:  # the first value becomes the initial state
-                [state, *_], begun = values, True
+                [state, *_], has_state = values, True
             yield_point()
-        frame.settle((state, begun))
+        frame.settle((state, has_state))
     if not aggregate.final:
         return state
     extra = types if aggregate.final_extra else ()

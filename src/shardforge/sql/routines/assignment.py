@@ -44,14 +44,14 @@ def store(
     """
     variable = frame.body.variables[slot]
     if variable.type == type_oid and variable.typmod < 0:
-        made = value
+        result = value
     elif isinstance(value, Record) or variable.type == oids.RECORD:
-        made = _row(frame, slot, value, type_oid, columns)
+        result = _row(frame, slot, value, type_oid, columns)
     else:
-        made = _converted(frame, value, type_oid, variable.type, variable.typmod)
-    if made is None and variable.not_null:
+        result = _converted(frame, value, type_oid, variable.type, variable.typmod)
+    if result is None and variable.not_null:
         raise QueryError(f'null value cannot be assigned to variable "{variable.name}" declared NOT NULL', "22004")
-    frame.values[slot] = in_domain(frame, variable, made, domain) if variable.domain else made
+    frame.values[slot] = in_domain(frame, variable, result, domain) if variable.domain else result
 
 
 def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
@@ -78,10 +78,10 @@ def with_checked_fields(frame: Frame, value: Any, type_oid: int, columns: Sequen
     if not (fields and isinstance(value, Record) and value.types == tuple([one.type for one in fields])):
         return value
     sources = columns or frame.host.routines.field_domains.columns_of(value, type_oid)
-    for place, variable in enumerate(fields):
+    for position, variable in enumerate(fields):
         if variable.domain:
-            domain = domain_of_column(frame.host.catalog, sources[place], checked=True) if sources else 0
-            in_domain(frame, variable, value[place], domain)
+            domain = domain_of_column(frame.host.catalog, sources[position], checked=True) if sources else 0
+            in_domain(frame, variable, value[position], domain)
     return value
 
 
@@ -92,10 +92,10 @@ def _domain_rules(variable: Variable, environment: BindEnvironment) -> Function:
 
 
 def _converted(frame: Frame, value: Any, source: int, target: int, typmod: int) -> Any:
-    made = converted(value, source, target, typmod, frame.context)
-    if source != target and isinstance(made, Record):
-        frame.host.routines.field_domains.check(made, target)
-    return made
+    result = converted(value, source, target, typmod, frame.context)
+    if source != target and isinstance(result, Record):
+        frame.host.routines.field_domains.check(result, target)
+    return result
 
 
 def _row(frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[OutputColumn] | None) -> Record | None:
@@ -111,11 +111,11 @@ def _row(frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[O
     fields = row_fields(frame.host.catalog, variable.type)
     if fields is None:
         raise QueryError(f'cannot assign composite value to variable "{variable.name}"', "42804")
-    made = as_row(value, fields, frame.context)
+    row = as_row(value, fields, frame.context)
     if columns is not None:
         domains = frame.host.routines.field_domains
-        domains.check(made, variable.type, columns or domains.columns_of(value, type_oid))
-    return made
+        domains.check(row, variable.type, columns or domains.columns_of(value, type_oid))
+    return row
 
 
 async def assign(frame: Frame, target: Target, fragment: Fragment) -> None:
@@ -141,11 +141,11 @@ def put(frame: Frame, target: Target, value: Any, type_oid: int, domain: int = 0
         return
     variable = frame.body.variables[target.slot]
     before: Record | None = frame.values[target.slot]
-    made = _changed(frame, variable.name, before, variable.type, target.fields, value, type_oid, domain)
-    frame.values[target.slot] = in_domain(frame, variable, made) if variable.domain else made
+    updated = _changed(frame, variable.name, before, variable.type, target.fields, value, type_oid, domain)
+    frame.values[target.slot] = in_domain(frame, variable, updated) if variable.domain else updated
 
 
-def _opened(frame: Frame, name: str, value: Record | None, type_oid: int) -> Record:
+def _row_for_access(frame: Frame, name: str, value: Record | None, type_oid: int) -> Record:
     """The row for a field access. NULL expands to a row of NULLs of its type. Raises: 55000."""
     if value is not None:
         return value
@@ -172,19 +172,19 @@ def _changed(
     domain: int,
 ) -> Record:
     """A copy of the row with the field at `path` changed. The field can be in a nested row."""
-    record = _opened(frame, name, row, row_type)
+    record = _row_for_access(frame, name, row, row_type)
     place = _place(record, name, path[0])
     field_type = record.types[place]
-    made, columns = list(record), list(record.columns)
-    known = row_fields(frame.host.catalog, row_type) if row_type != oids.RECORD else None
-    typmod: int = known[place][2] if known is not None else columns[place].typmod if columns else -1
+    field_values, columns = list(record), list(record.columns)
+    fields = row_fields(frame.host.catalog, row_type) if row_type != oids.RECORD else None
+    typmod: int = fields[place][2] if fields is not None else columns[place].typmod if columns else -1
     if len(path) > 1:
-        made[place] = _changed(frame, path[0], record[place], field_type, path[1:], value, type_oid, domain)
+        field_values[place] = _changed(frame, path[0], record[place], field_type, path[1:], value, type_oid, domain)
     else:
-        made[place] = converted(value, type_oid, field_type, typmod, frame.context)
+        field_values[place] = converted(value, type_oid, field_type, typmod, frame.context)
     if columns:  # the new value is not checked against a domain
         columns[place] = OutputColumn(ColumnId(0), path[0], field_type, typmod)
-    changed = record.with_values(made, columns)
+    changed = record.with_values(field_values, columns)
     frame.host.routines.field_domains.check_field(
         changed, row_type, place, domain if value is None and len(path) == 1 else 0
     )
@@ -196,9 +196,9 @@ def _field(frame: Frame, target: Target) -> tuple[Any, int]:
     variable = frame.body.variables[target.slot]
     name, value, type_oid = variable.name, frame.values[target.slot], variable.type
     for field in target.fields:
-        record = _opened(frame, name, value, type_oid)
-        place = _place(record, name, field)
-        name, value, type_oid = field, record[place], record.types[place]
+        record = _row_for_access(frame, name, value, type_oid)
+        position = _place(record, name, field)
+        name, value, type_oid = field, record[position], record.types[position]
     return value, type_oid
 
 
@@ -210,7 +210,7 @@ async def _assign_elements(frame: Frame, target: Target, fragment: Fragment) -> 
         raise QueryError("cannot subscript a value that is not an array", "42804")
     wanted = array_type if target.is_slice else element
     value, type_oid = await value_of(frame, fragment, (wanted, -1))
-    given = [before, _converted(frame, value, type_oid, wanted, -1)]
+    params = [before, _converted(frame, value, type_oid, wanted, -1)]
     places: list[tuple[Expression | None, Expression | None]] = []
     for bounds in target.subscripts:
         pair: list[Expression | None] = []
@@ -219,23 +219,23 @@ async def _assign_elements(frame: Frame, target: Target, fragment: Fragment) -> 
                 pair.append(None)
                 continue
             index, index_type = await value_of(frame, bound, (0 if array_type == oids.JSONB else oids.INT4, -1))
-            pair.append(Param(len(given), index_type))
-            given.append(index)
+            pair.append(Param(len(params), index_type))
+            params.append(index)
         places.append((pair[0], pair[1]))
     assignment = SubscriptAssignment(Param(0, array_type), tuple(places), target.is_slice, Param(1, wanted), array_type)
-    made = compile_expression(assignment, {})((), ParameterContext(frame.context, given))
-    put(frame, Target(target.slot, target.fields), made, array_type)
+    updated = compile_expression(assignment, {})((), ParameterContext(frame.context, params))
+    put(frame, Target(target.slot, target.fields), updated, array_type)
 
 
 def record_of(columns: Sequence[OutputColumn], row: Sequence[Any]) -> Record:
     """A result row as a record."""
-    made = Record(row, tuple([column.type for column in columns]), tuple([column.name for column in columns]))
-    made.columns = columns
+    record = Record(row, tuple([column.type for column in columns]), tuple([column.name for column in columns]))
+    record.columns = columns
     for column in columns:
         if column.collation:
-            made.collations = tuple([_field_collation(one) for one in columns])
+            record.collations = tuple([_field_collation(one) for one in columns])
             break
-    return made
+    return record
 
 
 def _field_collation(column: OutputColumn) -> str:
@@ -249,24 +249,24 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
         variable = frame.body.variables[targets[0].slot]
         fields = None if variable.type == oids.RECORD else row_fields(frame.host.catalog, variable.type)
         if variable.type == oids.RECORD or fields is not None:
-            whole = record_of(columns, [None] * len(columns) if row is None else row)
-            if len(columns) == 1 and isinstance(whole[0], Record) and variable.type == columns[0].type:
-                store(frame, targets[0].slot, with_collations(whole[0], columns[0].field_collations), variable.type)
+            record = record_of(columns, [None] * len(columns) if row is None else row)
+            if len(columns) == 1 and isinstance(record[0], Record) and variable.type == columns[0].type:
+                store(frame, targets[0].slot, with_collations(record[0], columns[0].field_collations), variable.type)
                 return
             if fields is not None and row is not None and len(fields) != len(row):
-                _uneven(frame)
-            store(frame, targets[0].slot, whole, oids.RECORD, None if row is None else columns)
+                _report_count_mismatch(frame)
+            store(frame, targets[0].slot, record, oids.RECORD, None if row is None else columns)
             return
     if row is not None and len(row) != len(targets):
-        _uneven(frame)
-    for place, target in enumerate(targets):
-        if row is None or place >= len(row):
+        _report_count_mismatch(frame)
+    for position, target in enumerate(targets):
+        if row is None or position >= len(row):
             put(frame, target, None, oids.UNKNOWN)
         else:
-            put(frame, target, row[place], columns[place].type, columns[place].checked_domain)
+            put(frame, target, row[position], columns[position].type, columns[position].checked_domain)
 
 
-def _uneven(frame: Frame) -> None:
+def _report_count_mismatch(frame: Frame) -> None:
     error = QueryError("number of source and target fields in assignment does not match", "42804")
     extra_check(frame.host.settings, frame.host.notice, "strict_multi_assignment", error)
 

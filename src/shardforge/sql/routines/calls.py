@@ -142,13 +142,13 @@ class Routines:
 
     def call_stack(self) -> str:
         """The current position in each running body, innermost first, as PG_CONTEXT shows it."""
-        places, length = [], 0
+        locations, length = [], 0
         for frame in reversed(self._frames):
-            places.append(where(frame))
-            length += len(places[-1])
+            locations.append(where(frame))
+            length += len(locations[-1])
             if length > CONTEXT_MAX:
                 break
-        return "\n".join(places)
+        return "\n".join(locations)
 
     def locate(self, error: DatabaseError) -> None:
         """Add the call stack to an error. Only the first call has an effect, so a re-raised error keeps its origin."""
@@ -160,7 +160,7 @@ class Routines:
         if has_stored_types(error):
             name_types(error, self._host.catalog, self._host.search_path)
 
-    def forget_portals(self) -> None:
+    def reset_portal_numbers(self) -> None:
         """Restart the numbering of unnamed cursors at 1."""
         self._portals = 0
 
@@ -205,23 +205,23 @@ class Routines:
     def call(self, use: CallSite, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression."""
         self._host.context()  # refresh the context
-        function = self._computing(use)
+        function = self._direct_evaluator(use)
         return wait_here(self._called(use, values)) if function is None else function(values)
 
-    def _computing(self, use: CallSite) -> Computing | None:
+    def _direct_evaluator(self, use: CallSite) -> Computing | None:
         """A function that evaluates the call directly, if it is a pure computation in SQL; otherwise None.
 
         It is always None while auditing is on, because only the general path logs calls.
         """
         routine = self._routine(use.oid)
-        if routine.language != "sql" or self._host.settings.audit is not None or _differs(routine):
+        if routine.language != "sql" or self._host.settings.audit is not None or _changes_environment(routine):
             return None
         body = self._body(routine, use)
         if body.expression is None or not body.only_computes:
             return None
-        return partial(self._computed, body, body.expression, self._host.context().eval)
+        return partial(self._evaluate_directly, body, body.expression, self._host.context().eval)
 
-    def _computed(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
+    def _evaluate_directly(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
         """Evaluate a body that is a pure computation, without starting a statement.
 
         A frame is created only after an error, to supply the error's context.
@@ -247,7 +247,7 @@ class Routines:
         routine, arguments = self._routine(use.oid), Arguments(argument, len(use.arg_types))
         plan = self._body(routine, use).expression if routine.language == "sql" else None
         if plan is None:
-            return self.call(use, [argument(place) for place in range(len(arguments))])
+            return self.call(use, [argument(position) for position in range(len(arguments))])
         if plan.needs and self._host.access is not None:
             self._host.access.check(plan.needs)
         try:
@@ -263,7 +263,7 @@ class Routines:
         name = self.call(CallSite(OPEN_QUERY, (oids.TEXT,), oids.TEXT), (text,))
         cursor = self._host.cursors.pop(name)
         try:
-            return cursor.columns, _taken(wait_here(cursor.forward(None)))
+            return cursor.columns, _copy_rows(wait_here(cursor.forward(None)))
         finally:
             wait_here(cursor.close())
 
@@ -272,7 +272,7 @@ class Routines:
         found = self._host.cursors.get(cursor)
         if found is None:
             raise QueryError(f'cursor "{cursor}" does not exist', "34000")
-        return found.columns, _taken(wait_here(found.forward(count))) if count > 0 else ()
+        return found.columns, _copy_rows(wait_here(found.forward(count))) if count > 0 else ()
 
     def in_field_domains(self, row: Record, type_oid: int) -> None:
         """Check the fields of a row that a function built against their domains. Raises: 23502, 23514."""
@@ -298,7 +298,7 @@ class Routines:
         routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
-            caller = Caller(self._host.context().eval, self._host.catalog, self._computing)
+            caller = Caller(self._host.context().eval, self._host.catalog, self._direct_evaluator)
             return fold(caller, routine, use._replace(arg_types=types), rows)
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
@@ -309,11 +309,11 @@ class Routines:
         view = BodyView(self._host.transaction(), stable=routine.volatility != "v")
         view.enter()
         try:
-            return await (self._as_declared(routine, call) if _differs(routine) else call())
+            return await (self._with_role_and_settings(routine, call) if _changes_environment(routine) else call())
         finally:
             view.leave()
 
-    async def _as_declared(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
+    async def _with_role_and_settings(self, routine: Routine, call: Callable[[], Awaitable[Any]]) -> Any:
         """Run a call with the routine's SET clauses applied, and as its owner if it is SECURITY DEFINER."""
         settings = self._host.settings
         owner = self._host.catalog.role_by_id(routine.owner) if routine.security_definer else None
@@ -407,7 +407,7 @@ class Routines:
             frame = self._trigger_frame(trigger, event)
             routine, run = frame.body.routine, partial(self.run, frame)
             assert routine is not None, "a trigger calls a function"
-            value = await (self._as_declared(routine, run) if _differs(routine) else run())
+            value = await (self._with_role_and_settings(routine, run) if _changes_environment(routine) else run())
             row = result_of(frame, trigger, event, value)
             if (
                 row is not None
@@ -421,9 +421,9 @@ class Routines:
             view.leave()
 
     def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
-        own, table = function_for(trigger, event.table.name), event.table
-        routine = own or self._routine(trigger.routine)
-        names = (trigger.condition, trigger.parent, trigger.old_table, trigger.new_table, own and own.source)
+        built_in, table = function_for(trigger, event.table.name), event.table
+        routine = built_in or self._routine(trigger.routine)
+        names = (trigger.condition, trigger.parent, trigger.old_table, trigger.new_table, built_in and built_in.source)
         use = (routine.id, table.id, table.type_oid, names)
         body = self._kept(routine, use, lambda environment: trigger_body(routine, environment, trigger, table))
         frame = Frame(body, self._host, self._host.context().eval, ())
@@ -477,7 +477,7 @@ class Routines:
         frame = Frame(body, self._host, context.eval, tuple(values))
         frame.atomic = atomic or bool(routine.settings) or routine.security_definer
         run = partial(self.run, frame)
-        result = await (self._as_declared(routine, run) if _differs(routine) else run())
+        result = await (self._with_role_and_settings(routine, run) if _changes_environment(routine) else run())
         if not body.outputs or routine.language == "plpgsql":
             return tuple(frame.values[slot] for slot in body.outputs)
         if result is None:
@@ -496,12 +496,12 @@ class Routines:
         finally:
             frame.query = None
         results = iter(row)
-        for place, parameter in enumerate(procedure.routine.parameters):
+        for position, parameter in enumerate(procedure.routine.parameters):
             if parameter.mode not in OUTPUT_MODES:
                 continue
             value = next(results)
-            given = procedure.bound.given[place] if procedure.bound.given else place
-            argument = node["args"][given] if given >= 0 else {}
+            argument_index = procedure.bound.given[position] if procedure.bound.given else position
+            argument = node["args"][argument_index] if argument_index >= 0 else {}
             argument = argument.get("NamedArgExpr", {}).get("arg", argument)
             names = [
                 part["String"]["sval"] for part in argument.get("ColumnRef", {}).get("fields", []) if "String" in part
@@ -541,10 +541,10 @@ def _meant(type_oid: int, given: Sequence[tuple[int, int]]) -> int:
     """The actual type of a parameter in a call. `given` has (actual type, declared type) for each argument."""
     if type_oid not in polymorphic.TYPES:
         return type_oid
-    return polymorphic.enforce([own for own, _ in given], [declared for _, declared in given], type_oid)[1]
+    return polymorphic.enforce([actual for actual, _ in given], [declared for _, declared in given], type_oid)[1]
 
 
-def _taken(rows: Sequence[Any]) -> list[Any]:
+def _copy_rows(rows: Sequence[Any]) -> list[Any]:
     """Copy the rows fetched from a cursor into a list, which needs no closing."""
     taken: list[Any] = Pile()
     try:
@@ -556,7 +556,7 @@ def _taken(rows: Sequence[Any]) -> list[Any]:
     return taken
 
 
-def _differs(routine: Routine) -> bool:
+def _changes_environment(routine: Routine) -> bool:
     """Whether a routine runs with different settings or a different role than its caller."""
     return routine.security_definer or bool(routine.settings)
 
@@ -577,7 +577,7 @@ def _in_domains(frame: Frame, value: Any) -> Any:
     checked, known = frame.body.checked, dict(enumerate(frame.result_domains))
     if not frame.body.fields or (frame.body.routine is not None and frame.body.routine.result_domain):
         return in_domain(frame, checked[0], value, known.get(0, 0))
-    for place, (variable, part) in enumerate(zip(checked, value or (), strict=False)):
+    for position, (variable, part) in enumerate(zip(checked, value or (), strict=False)):
         if variable.domain:
-            in_domain(frame, variable, part, known.get(place, 0))
+            in_domain(frame, variable, part, known.get(position, 0))
     return value

@@ -39,7 +39,7 @@ from shardforge.sql.routines.program import Program
 from shardforge.sql.routines.python import PYTHON
 from shardforge.sql.routines.reader import Declared, TypeOf
 from shardforge.sql.routines.scanner import scan
-from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of
+from shardforge.sql.routines.symbols import SYMBOL_LANGUAGES, call_of
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable, row_fields
 from shardforge.sql.types import oids
@@ -96,7 +96,7 @@ class Types:
             row = self._environment.catalog.row_type(variable.type)
             for field in () if row is None else fields_of(row):
                 if field.name == found[1][0]:
-                    return _like(field)
+                    return _declared_like(field)
         return self.column_type(parts)
 
     def _relation(self, parts: Sequence[str]) -> int:
@@ -117,11 +117,11 @@ class Types:
         relation = self._environment.catalog.row_type(self._relation(parts[:-1]))
         for column in () if relation is None else relation.columns:
             if column.name == parts[-1] and not column.dropped and not column.hidden:
-                return _like(column)
+                return _declared_like(column)
         raise QueryError(f'column "{parts[-1]}" of relation "{parts[-2]}" does not exist', "42703")
 
 
-def _like(column: Column) -> Declared:
+def _declared_like(column: Column) -> Declared:
     """The type of a column. A string keeps the column's collation, regardless of the routine's arguments."""
     has_default = collatable(column.type_oid) and column.type_oid != oids.NAME
     collation = column.collation or ("default" if has_default else "")
@@ -132,23 +132,23 @@ def _declare(parameters: Sequence[Parameter], types: Sequence[int], names: Names
     """Declare the parameters as variables, inputs first and in order. Returns (variables, slots of OUT parameters)."""
     variables: list[Variable] = []
     slots: dict[int, int] = {}
-    given = [place for place, p in enumerate(parameters) if p.mode in INPUT_MODES]
-    for place, type_oid in zip(given, types, strict=True):
-        slots[place] = len(variables)
-        parameter = parameters[place]
+    input_positions = [position for position, p in enumerate(parameters) if p.mode in INPUT_MODES]
+    for position, type_oid in zip(input_positions, types, strict=True):
+        slots[position] = len(variables)
+        parameter = parameters[position]
         variables.append(Variable(parameter.name or f"${len(variables) + 1}", type_oid, domain=parameter.domain))
-    declared = [parameters[place].type_oid for place in given]
-    for place, parameter in enumerate(parameters):
-        if place not in slots:
-            slots[place] = len(variables)
+    declared = [parameters[position].type_oid for position in input_positions]
+    for position, parameter in enumerate(parameters):
+        if position not in slots:
+            slots[position] = len(variables)
             type_oid = parameter.type_oid
             if type_oid in polymorphic.TYPES:
                 type_oid = polymorphic.enforce(types, declared, type_oid)[1]
-            variables.append(Variable(parameter.name or f"${place + 1}", type_oid, domain=parameter.domain))
-        names.slots[f"${place + 1}"] = slots[place]
+            variables.append(Variable(parameter.name or f"${position + 1}", type_oid, domain=parameter.domain))
+        names.slots[f"${position + 1}"] = slots[position]
         if parameter.name and (parameter.mode in INPUT_MODES or parameter.name not in names.slots):
-            names.slots[parameter.name] = slots[place]
-    return variables, [slots[place] for place, p in enumerate(parameters) if p.mode in OUTPUT_MODES]
+            names.slots[parameter.name] = slots[position]
+    return variables, [slots[position] for position, p in enumerate(parameters) if p.mode in OUTPUT_MODES]
 
 
 def _result(
@@ -170,7 +170,7 @@ def _source_of(routine: Routine, settings: BindSettings) -> str:
 
 def compiled(routine: Routine, arg_types: Sequence[int], result: int, environment: BindEnvironment) -> Compiled:
     """Compile the routine for arguments of these types. Raises: 42601 and related errors."""
-    if routine.language in OF_SYMBOLS:
+    if routine.language in SYMBOL_LANGUAGES:
         routine = replace(routine, language="sql", source=call_of(routine))
     definition = stored_definition(routine.bindings)
     names = Names(label=definition.routine or routine.name)
@@ -202,8 +202,8 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
         ]
     elif routine.language != PYTHON:
         named = [parameter.name for parameter in routine.parameters if parameter.name]
-        if twice := [name for name in named if named.count(name) > 1]:
-            raise QueryError(f'parameter name "{twice[0]}" used more than once', "42P13")
+        if duplicates := [name for name in named if named.count(name) > 1]:
+            raise QueryError(f'parameter name "{duplicates[0]}" used more than once', "42P13")
         read(body, source, names, Types(environment, variables), environment.settings)
     return body
 

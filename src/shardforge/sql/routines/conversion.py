@@ -34,8 +34,8 @@ class ParameterContext:
 
 def cast(scope: Scope, expression: Expression, target: int, typmod: int) -> Expression:
     """Cast `expression` for assignment to a variable of type `target`."""
-    made = coerce_to_target(scope, expression, target, typmod, ASSIGNMENT)
-    return coerce_typmod(IoCast(expression, target), typmod, ASSIGNMENT, scope) if made is None else made
+    coerced = coerce_to_target(scope, expression, target, typmod, ASSIGNMENT)
+    return coerce_typmod(IoCast(expression, target), typmod, ASSIGNMENT, scope) if coerced is None else coerced
 
 
 @lru_cache(maxsize=1024)
@@ -59,11 +59,11 @@ def as_row(value: Record | None, fields: Sequence[tuple[str, int, int]], context
     """Convert to a row with these fields, matched by position. Missing fields are NULL."""
     given: Sequence[Any] = () if value is None else value
     types = () if value is None else value.types
-    made = [
-        converted(given[place], types[place], type_oid, typmod, context) if place < len(given) else None
-        for place, (_, type_oid, typmod) in enumerate(fields)
+    values = [
+        converted(given[position], types[position], type_oid, typmod, context) if position < len(given) else None
+        for position, (_, type_oid, typmod) in enumerate(fields)
     ]
-    return Record(made, tuple(field[1] for field in fields), tuple(field[0] for field in fields))
+    return Record(values, tuple(field[1] for field in fields), tuple(field[0] for field in fields))
 
 
 def shown(value: Any, type_oid: int, context: EvalContext) -> str:

@@ -49,7 +49,7 @@ from shardforge.sql.types import oids
 
 OUTLINES_MAX: Final = 2000
 
-_BEHIND_A_RELATION: Final = UNKNOWN & ~(SETTING | IRREVERSIBLE)
+_RELATION_EFFECTS: Final = UNKNOWN & ~(SETTING | IRREVERSIBLE)
 """The effects assumed for a relation, whose definition, policies or triggers can call any function."""
 _CHANGES: Final = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 _DATA_STATEMENTS: Final = ("SelectStmt", *_CHANGES)
@@ -75,7 +75,7 @@ class _Outline:
             return
         for key, inner in _entries(node):
             if key == "relname":
-                self.own |= _BEHIND_A_RELATION
+                self.own |= _RELATION_EFFECTS
             elif key == "FuncCall":
                 self.called.add(inner["funcname"][-1]["String"]["sval"])
             elif key == "typeName":
@@ -90,7 +90,7 @@ class _Outline:
         """
         oid = _built_in_types().get(name["names"][-1]["String"]["sval"], 0)
         if not oid:
-            self.own |= _BEHIND_A_RELATION
+            self.own |= _RELATION_EFFECTS
         return oid
 
 
@@ -103,7 +103,7 @@ class _Declarations:
     def __call__(self, written: str, names: Names) -> Declared:
         del names
         if "%" in written:  # resolving %TYPE needs the catalog
-            self._outline.own |= _BEHIND_A_RELATION
+            self._outline.own |= _RELATION_EFFECTS
             return Declared(oids.RECORD, -1)
         return Declared(self._outline.add_type(parse_type_name(written)) or oids.RECORD, -1)
 
@@ -116,17 +116,17 @@ def effects_of(routine: Routine, routines: RoutineIndex) -> Effects:
     if routine.volatility == "i" and routine.aggregate is None:
         return 0
     found = 0
-    waiting, visited = [(routine, False)], {(routine.id, False)}
-    while waiting:
+    pending, visited = [(routine, False)], {(routine.id, False)}
+    while pending:
         yield_point()
-        caller, is_fresh = waiting.pop()
+        caller, is_fresh = pending.pop()
         is_fresh |= caller.volatility == "v"  # a volatile caller takes new snapshots, which its callees also use
-        own, callees = _direct(caller, routines)
-        found |= own | READS if is_fresh and own & SNAPSHOT else own
+        direct, callees = _direct(caller, routines)
+        found |= direct | READS if is_fresh and direct & SNAPSHOT else direct
         for callee in callees:
             if (callee.id, is_fresh) not in visited:
                 visited.add((callee.id, is_fresh))
-                waiting.append((callee, is_fresh))
+                pending.append((callee, is_fresh))
     if routine.volatility == "v":
         return found & ~SNAPSHOT
     return found if found & (CHANGES | READS) else found & ~COUNTED
@@ -152,33 +152,33 @@ def _not_allowed(command: str) -> QueryError:
 
 def _direct(routine: Routine, routines: RoutineIndex) -> tuple[Effects, list[Routine]]:
     """A routine's own effects, and the user-defined routines that it might call."""
-    found, numbered = 0, list(routine.uses.others) if routine.uses else []
+    found, callee_oids = 0, list(routine.uses.others) if routine.uses else []
     callees: list[Routine] = []
     if routine.aggregate is not None:
-        numbered += (routine.aggregate.transition, routine.aggregate.final)
+        callee_oids += (routine.aggregate.transition, routine.aggregate.final)
     else:
         outline = _outline(routine.language, routine.source, tuple(one.name for one in routine.parameters))
         if routine.volatility == "v":  # a non-volatile function is read-only, and uses its caller's snapshot
             found = COUNTED | outline.own
             if routine.result_domain or any(one.domain for one in routine.parameters):
-                found |= _BEHIND_A_RELATION
+                found |= _RELATION_EFFECTS
             # Any operator or cast in the body might be implemented by one of these functions.
             callees += [one for one in routines.called() if one.id >= FIRST_USER_OID]
         elif outline.own:
             found = SNAPSHOT
         texts = sorted(expressions_of(routine))
-        numbered += [oid for text in texts for oid in routines_named(text)]
+        callee_oids += [oid for text in texts for oid in routines_named(text)]
         defaults = [_outline("sql", f"SELECT {sql_of(text)}", ()) for text in texts]
         called = outline.called.union(*(one.called for one in defaults))
         for name in called:
-            if (built_in := _of_built_ins(name)) is not None:
+            if (built_in := _built_in_effects(name)) is not None:
                 found |= built_in
             elif stored := _STORED_NAME.match(name):
-                numbered.append(int(stored[1]))
+                callee_oids.append(int(stored[1]))
             elif routine.volatility == "v" and not routines.named(name):  # it may be a cast to a domain
-                found |= _BEHIND_A_RELATION
+                found |= _RELATION_EFFECTS
         callees += [known.routine for name in called | outline.selected for known in routines.named(name)]
-    callees += [known.routine for oid in numbered if (known := routines.get(oid)) is not None]
+    callees += [known.routine for oid in callee_oids if (known := routines.get(oid)) is not None]
     return found | SEES_SETTINGS, callees
 
 
@@ -226,15 +226,15 @@ def _parts(value: Any) -> Iterator[Any]:
 
 def _entries(node: Any) -> Iterator[tuple[str, Any]]:
     """The keys and values of a parse tree, at any depth."""
-    waiting = [node]
-    while waiting:
+    pending = [node]
+    while pending:
         yield_point()
-        value = waiting.pop()
+        value = pending.pop()
         if isinstance(value, dict):
             yield from value.items()
-            waiting += value.values()
+            pending += value.values()
         elif isinstance(value, list):
-            waiting += value
+            pending += value
 
 
 @cache
@@ -243,7 +243,7 @@ def _built_in_types() -> dict[str, int]:
 
 
 @lru_cache(maxsize=OUTLINES_MAX)
-def _of_built_ins(name: str) -> Effects | None:
+def _built_in_effects(name: str) -> Effects | None:
     """The combined effects of the built-in functions of this name, or None if there are none."""
     rows = pgdata.procs_named(name, pgdata.CORE | {pgdata.NEWER, *pgdata.extensions()})
     found = SNAPSHOT if name.startswith(_READERS) else 0

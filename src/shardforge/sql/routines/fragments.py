@@ -179,12 +179,12 @@ def _collated_row(function: Function, collations: tuple[str, ...], row: Any, con
 
 def _row_of_domains(function: Function, domains: tuple[int, ...], row: Any, context: Any) -> Record:
     """Build a row that records which fields passed their domain checks, so that their NULLs are not rechecked."""
-    made: Record = function(row, context)
+    record: Record = function(row, context)
     columns = [
-        OutputColumn(ColumnId(at), made.names[at], made.types[at], domain=domain, is_checked=True)
+        OutputColumn(ColumnId(at), record.names[at], record.types[at], domain=domain, is_checked=True)
         for at, domain in enumerate(domains)
     ]
-    return made.with_values(made, columns)
+    return record.with_values(record, columns)
 
 
 def with_collations(value: Any, collations: tuple[str, ...]) -> Any:
@@ -201,12 +201,12 @@ def check_volatility(frame: Frame, statement: Statement) -> None:
 
 def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Query:
     check_volatility(frame, statement)
-    meaning = meaning_of(frame, fragment)
-    prepared = frame.host.prepare_parsed(_naming_domains(frame, statement), frame.types, variables=meaning)
-    return Query(prepared, meaning.shapes, statement, meaning.origins)
+    resolver = meaning_of(frame, fragment)
+    prepared = frame.host.prepare_parsed(_reporting_domains(frame, statement), frame.types, variables=resolver)
+    return Query(prepared, resolver.shapes, statement, resolver.origins)
 
 
-def _naming_domains(frame: Frame, statement: Statement) -> Statement:
+def _reporting_domains(frame: Frame, statement: Statement) -> Statement:
     """Make a query report its columns' domains, if the body has a variable or result that checks domains."""
     body, select = frame.body, statement.node.get("SelectStmt")
     has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
@@ -271,13 +271,13 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
         plan = _prepare_query(frame, source, statement)
         if source.keyed:
             host = frame.host
-            plan.prepared = with_places(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
+            plan.prepared = with_row_keys(plan.prepared, host.catalog, host.search_path, host.access, host.prepare_part)
             plan.dependencies.complete = False  # reading the keys depends on the user's privileges
         source.plan = plan
     return await _run(frame, source, plan.prepared, tuple(frame.values), most)
 
 
-def with_places(
+def with_row_keys(
     prepared: Any,
     catalog: CatalogSnapshot,
     search_path: tuple[str, ...],
@@ -311,10 +311,10 @@ def _single(fragment: Fragment) -> Statement:
     return statement
 
 
-async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence[Any], most: int) -> Rows:
+async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence[Any], row_limit: int) -> Rows:
     frame.query = fragment
     try:
-        return await collect(frame, prepared, params, most)
+        return await collect(frame, prepared, params, row_limit)
     except DatabaseError as error:
         frame.host.routines.locate(error)
         raise
@@ -322,20 +322,20 @@ async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence
         frame.query = None
 
 
-async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int = 0) -> Rows:
-    """Run a prepared statement, and collect its rows. `most` is as in `rows_of`."""
+async def collect(frame: Frame, prepared: Any, params: Sequence[Any], row_limit: int = 0) -> Rows:
+    """Run a prepared statement, and collect its rows. `row_limit` is as in `rows_of`."""
     if prepared.kind == "transactionstmt":
         raise QueryError("unsupported transaction command in PL/pgSQL", "0A000")
-    only_counted = most == ONLY_COUNTED
+    only_counted = row_limit == ONLY_COUNTED
     if only_counted or prepared.kind != "select":
-        most = 0
-    elif most == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
-        most = 0  # without side effects, reading all rows now makes no difference
+        row_limit = 0
+    elif row_limit == AS_FETCHED and not (prepared.executable and prepared.executable.has_effects):
+        row_limit = 0  # without side effects, reading all rows now makes no difference
     outcome = frame.host.try_run(prepared, params)
     if outcome is not None and outcome.waits:
         outcome = await outcome.wait()
     if outcome is None:
-        outcome = await run_undescribed(partial(frame.host.run, wanted=most, declined=True), prepared, params)
+        outcome = await run_undescribed(partial(frame.host.run, wanted=row_limit, declined=True), prepared, params)
     shown = prepared.steps is None or prepared.columns is not None  # otherwise the rows come from a rule's SELECT
     columns = outcome.columns or () if shown else ()
     batches = outcome.batches
@@ -344,14 +344,14 @@ async def collect(frame: Frame, prepared: Any, params: Sequence[Any], most: int 
         last = outcome.tag.rsplit(" ", 1)[-1]
         tag = "" if shown and outcome.columns is not None else outcome.tag
         return Rows(columns, rows, int(last) if last.isdigit() else len(rows), tag=tag)
-    if most == AS_FETCHED:
+    if row_limit == AS_FETCHED:
         return Rows(columns, [], 0, batches)
     if only_counted:
         count: int = await followed_by(_count(batches), batches.aclose)
         return Rows(columns, [], count)
-    if most:
-        first: list[Any] = await followed_by(_first_rows(batches, most), batches.aclose)
-        return Rows(columns, first[:most], len(first))
+    if row_limit:
+        first: list[Any] = await followed_by(_first_rows(batches, row_limit), batches.aclose)
+        return Rows(columns, first[:row_limit], len(first))
     found: Sequence[Any] = await followed_by(gathered(batches, frame.host.account), batches.aclose)
     return Rows(columns, found, len(found))
 
@@ -363,12 +363,12 @@ async def _count(batches: AsyncIterator[list[Any]]) -> int:
     return count
 
 
-async def _first_rows(batches: AsyncIterator[list[Any]], most: int) -> list[Any]:
-    """Read at least `most` rows, or all of them if there are fewer."""
+async def _first_rows(batches: AsyncIterator[list[Any]], row_limit: int) -> list[Any]:
+    """Read at least `row_limit` rows, or all of them if there are fewer."""
     found: list[Any] = []
     async for batch in batches:
         found += batch
-        if len(found) >= most:
+        if len(found) >= row_limit:
             break
     return found
 
@@ -391,7 +391,7 @@ def _type_collation(frame: Frame, plan: Value | Query) -> str:
     return "" if domain is None else domain.collation
 
 
-async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
+async def _run_dynamic(frame: Frame, dynamic: Dynamic, row_limit: int) -> Rows:
     text, values, types = await text_of(frame, dynamic)
     # Of the body's names, only transition tables are visible. Their rows are passed after the USING values.
     tables = Names()
@@ -402,13 +402,13 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
     variables = None
     collations = [_type_collation(frame, fragment.plan) for fragment in dynamic.using]
     if tables.relations or any(collations):
-        tables.slots = {f"${place + 1}": place for place in range(len(dynamic.using))}
+        tables.slots = {f"${index + 1}": index for index in range(len(dynamic.using))}
         collations += [""] * len(tables.relations)
         given = [Variable("", oid, collation=name) for oid, name in zip(types, collations, strict=True)]
         variables = VariableResolver(tables, given, {})
     found, fragment = Rows((), [], 0), Fragment(text, tables, dynamic.text.line, is_statement=True)
     statements = parse(text)
-    if most == AS_FETCHED and len(statements) > 1:
+    if row_limit == AS_FETCHED and len(statements) > 1:
         raise QueryError("cannot open multi-query plan as cursor", "42P11")
     for statement in statements:
         let_go(found.rows)
@@ -416,5 +416,5 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, most: int) -> Rows:
             raise QueryError("EXECUTE of transaction commands is not implemented", "0A000")
         check_volatility(frame, statement)
         prepared = frame.host.prepare_part(replace(checked(statement), offset=0), types, variables, part="")
-        found = await _run(frame, fragment, prepared, values, most)
+        found = await _run(frame, fragment, prepared, values, row_limit)
     return found

@@ -31,7 +31,7 @@ from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.routines import CallSite
-from shardforge.sql.plan.constants import fails_when_planned
+from shardforge.sql.plan.constants import fails_when_folded
 from shardforge.sql.plan.logical import ColumnIds, is_computed
 from shardforge.sql.plan.paths.indexed import texts_of
 from shardforge.sql.plan.rules.cheap_first import evaluation_cost
@@ -52,13 +52,13 @@ Nested functions that each call the next one twice would otherwise expand expone
 """
 _COPIED_COST_MAX: Final = 10.0
 """Maximum cost, in operators, of an argument that inlining can duplicate."""
-_PASSING_NULL: Final = (
+_STRICT_NODES: Final = (
     *(tree.Param, tree.Const, tree.Relabel, tree.IoCast),
     *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
 )
 _FORBIDDEN: Final = (tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge)
 """Nodes that prevent inlining, because only a real call rejects row locks and writes in a non-volatile function."""
-_WRITTEN: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
+_STATEMENT_FIELDS: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
 """The fields of a DML node in which calls are inlined: those that come from the statement.
 
 The other fields hold the table's stored expressions, which can run without a session.
@@ -87,12 +87,12 @@ def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -
     """Apply the rule, and add the bodies' required privileges to the statement's `environment`."""
     inlining = _Inlining(bound, environment)
     try:
-        made: tree.BoundStatement = inlining.within(bound, frozenset())
+        rewritten: tree.BoundStatement = inlining.within(bound, frozenset())
     except _TooLargeError, RecursionError:  # all or nothing, so that equal expressions stay equal
         return bound
-    for own in inlining.taken.values():
-        environment.needs.include(own.needs)
-    return made
+    for body_env in inlining.taken.values():
+        environment.needs.include(body_env.needs)
+    return rewritten
 
 
 def _plain_routine(call: tree.Call, catalog: CatalogSnapshot) -> Routine | None:
@@ -141,7 +141,7 @@ class _Inlining:
             if type(node) is tree.Case and node.subject is not None:
                 return self._simple_case(node, inside)
             if isinstance(node, tree.Change):
-                names = [name for name in _WRITTEN if hasattr(node, name)]
+                names = [name for name in _STATEMENT_FIELDS if hasattr(node, name)]
                 written: dict[str, Any] = {name: self.within(getattr(node, name), inside) for name in names}
                 return replace(node, **written)
             return node if type(node) is tree.ListedRows else None
@@ -180,14 +180,14 @@ class _Inlining:
         if "\\" in routine.source and not routine.standard_body:
             return None
         # Keep a call whose constant argument raises an error. PostgreSQL raises it even if the body never uses it.
-        return None if any(map(is_computed, call.args)) and fails_when_planned(call.args) else routine
+        return None if any(map(is_computed, call.args)) and fails_when_folded(call.args) else routine
 
     def _compiled(self, routine: Routine, call: tree.Call) -> tuple[Compiled, BindEnvironment] | None:
         outer = self._environment
-        own = BindEnvironment(outer.catalog, outer.search_path, outer.settings)
-        own.last_column, own.last_cte = self._last_column, self._last_cte
+        body_env = BindEnvironment(outer.catalog, outer.search_path, outer.settings)
+        body_env.last_column, body_env.last_cte = self._last_column, self._last_cte
         try:
-            return compiled_for(routine, _use(call), own), own
+            return compiled_for(routine, _call_site(call), body_env), body_env
         except QueryError:
             return None
 
@@ -205,9 +205,9 @@ class _Inlining:
             return False
         return True
 
-    def _take(self, made: object, body: BindEnvironment) -> None:
+    def _take(self, inlined: object, body: BindEnvironment) -> None:
         self.taken[id(body)] = body
-        self._nodes += sum(1 for _ in walk.nodes(made))
+        self._nodes += sum(1 for _ in walk.nodes(inlined))
         if self._nodes > NODES_MAX:
             raise _TooLargeError
 
@@ -220,13 +220,13 @@ class _Inlining:
         body = None if routine is None else self._body(routine, call)
         if body is None or not all(self._may_copy(arg) for at, arg in enumerate(call.args) if body.uses[at] > 1):
             return call
-        made = _with_values(body.expression, call.args)
-        self._take(made, body.environment)
-        inlined: Expression = self.within(made, inside | {call.proc})
+        substituted = _with_values(body.expression, call.args)
+        self._take(substituted, body.environment)
+        inlined: Expression = self.within(substituted, inside | {call.proc})
         return inlined
 
     def _body(self, routine: Routine, call: tree.Call) -> _Body | None:
-        use = _use(call)
+        use = _call_site(call)
         if use not in self._bodies:
             self._bodies[use] = self._bound_body(routine, call)
         return self._bodies[use]
@@ -241,7 +241,7 @@ class _Inlining:
         # The body must not be more volatile than declared. The letters i, s and v sort in that order.
         if any(isinstance(part, tree.Call) and part.volatile > routine.volatility for part in parts):
             return None
-        if routine.strict and (len(uses) < len(call.args) or not all(map(_passes_null, parts))):
+        if routine.strict and (len(uses) < len(call.args) or not all(map(_is_strict, parts))):
             return None
         return _Body(expression, uses, compiled[1])
 
@@ -258,17 +258,17 @@ class _Inlining:
         Equal calls get the same subquery. A subquery that appears twice in the tree runs only once if its copies are
         equal, and inlining must preserve that.
         """
-        made = next((made for known, made in self._subqueries if known == scan), None)
-        if made is None:
+        result = next((result for known, result in self._subqueries if known == scan), None)
+        if result is None:
             functions = tuple(
                 self._with_arguments(one, inside) if isinstance(one, tree.Call) else self.within(one, inside)
                 for one in scan.functions
             )
-            made = replace(scan, functions=functions)
+            result = replace(scan, functions=functions)
             if len(functions) == 1 and scan.ordinality is None and isinstance(call := functions[0], tree.Call):
-                made = self._subquery(call, scan.columns[0], inside) or made
-            self._subqueries.append((scan, made))
-        return made
+                result = self._subquery(call, scan.columns[0], inside) or result
+            self._subqueries.append((scan, result))
+        return result
 
     def _subquery(self, call: tree.Call, columns: Sequence[ColumnId], inside: frozenset[int]) -> tree.Relation | None:
         if not call.retset or call.strict or call.volatile == "v" or call.type == oids.VOID:
@@ -280,27 +280,27 @@ class _Inlining:
         query = None if compiled is None else only_query(*compiled)
         if compiled is None or query is None or walk.has(query, *_FORBIDDEN):
             return None
-        body, own = compiled
-        values = _results(body, query, own) if uses_only_inputs(body, query) else None
-        if values is None or len(values) != len(columns) or not self._is_allowed(own):
+        body, body_env = compiled
+        values = _results(body, query, body_env) if uses_only_inputs(body, query) else None
+        if values is None or len(values) != len(columns) or not self._is_allowed(body_env):
             return None
-        made = _with_values(tree.Project(query.root, tuple(zip(columns, values, strict=True))), call.args)
-        self._note(made)
-        self._take(made, own)
-        inlined: tree.Relation = self.within(made, inside | {call.proc})
+        substituted = _with_values(tree.Project(query.root, tuple(zip(columns, values, strict=True))), call.args)
+        self._note(substituted)
+        self._take(substituted, body_env)
+        inlined: tree.Relation = self.within(substituted, inside | {call.proc})
         return inlined
 
 
-def _use(call: tree.Call) -> CallSite:
+def _call_site(call: tree.Call) -> CallSite:
     types = tuple(arg.type for arg in call.args)
     return CallSite(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
 
-def _passes_null(node: Any) -> bool:
+def _is_strict(node: Any) -> bool:
     """Whether a node is strict, that is, NULL whenever any of its inputs is NULL."""
     if isinstance(node, tree.Call | tree.CollatedCall):
         return node.strict
-    return isinstance(node, _PASSING_NULL) or (isinstance(node, tree.BoolOp) and node.op == "not")
+    return isinstance(node, _STRICT_NODES) or (isinstance(node, tree.BoolOp) and node.op == "not")
 
 
 def _with_values(body: Any, arguments: Sequence[Expression]) -> Any:
@@ -323,11 +323,11 @@ def _results(body: Compiled, query: tree.Query, environment: BindEnvironment) ->
     """The outputs of a body's query as the columns of its result; None if they need more than an assignment cast."""
     if body.checked or returns_whole_row(body, query.outputs) or (body.result == oids.RECORD and not body.fields):
         return None
-    wanted = [(type_oid, typmod) for _, type_oid, typmod in body.fields] or [(body.result, -1)]
+    result_types = [(type_oid, typmod) for _, type_oid, typmod in body.fields] or [(body.result, -1)]
     scope, values = Scope(Shared(environment)), []
     try:
         check_columns(body, query.outputs)
-        for output, (type_oid, typmod) in zip(query.outputs, wanted, strict=True):
+        for output, (type_oid, typmod) in zip(query.outputs, result_types, strict=True):
             if output.type == oids.RECORD or (is_row_type(output.type) and output.type != type_oid):
                 return None
             values.append(cast(scope, tree.ColumnRef(output.column, output.type, output.typmod), type_oid, typmod))

@@ -204,7 +204,7 @@ class Parser(Reader):
         slot, name = -1, ""
         if value is not None:
             name = f"__case_variable_{len(self.variables)}__"
-            slot = self._inner(name, oids.INT4)  # a placeholder type until the value is known
+            slot = self._declare_in_new_scope(name, oids.INT4)  # a placeholder type until the value is known
         whens = []
         while self.accept("when"):
             test = self.sql("then")
@@ -242,7 +242,7 @@ class Parser(Reader):
         cursor = self._bound_cursor()
         if cursor is not None:
             self.expect("loop")
-            slot = self._inner(names[0][0], oids.RECORD)
+            slot = self._declare_in_new_scope(names[0][0], oids.RECORD)
             return syntax.ForRows(line, label, Into((Target(slot),)), cursor, self._loop_body())
         first = self.sql("loop", "..")
         if not self.before.is_sign(".."):
@@ -254,10 +254,10 @@ class Parser(Reader):
         step = self.sql("loop") if self.before.is_word("by") else None
         if len(names) > 1 or len(names[0]) > 1:
             raise QueryError("integer FOR loop must have only one target variable", "42601")
-        slot = self._inner(names[0][0], oids.INT4)
+        slot = self._declare_in_new_scope(names[0][0], oids.INT4)
         return syntax.ForRange(line, label, slot, first, upper, step, reverse, self._loop_body())
 
-    def _inner(self, name: str, type_oid: int) -> int:
+    def _declare_in_new_scope(self, name: str, type_oid: int) -> int:
         """Declare a variable in a new scope, so that the parts of the statement parsed so far cannot see it."""
         self.names = Names(self.names)
         return self.declare(name, type_oid)
@@ -283,24 +283,24 @@ class Parser(Reader):
         return syntax.Foreach(line, label, Into(targets), depth, array, self._loop_body())
 
     def _exit(self, line: int) -> Statement:
-        again = self.before.is_word("continue")
+        is_continue = self.before.is_word("continue")
         label = "" if self.token.is_word("when") or self.token.is_sign(";") else self.name()
         condition = self.sql(";") if self.accept("when") else None
         if condition is None:
             self.expect_sign(";")
-        word = "CONTINUE" if again else "EXIT"
+        word = "CONTINUE" if is_continue else "EXIT"
         if label:
-            of_loop = next((loop for known, loop in reversed(self._labels) if known == label), None)
-            if of_loop is None:
+            is_loop_label = next((loop for known, loop in reversed(self._labels) if known == label), None)
+            if is_loop_label is None:
                 raise QueryError(
                     f'there is no label "{label}" attached to any block or loop enclosing this statement', "42601"
                 )
-            if again and not of_loop:
+            if is_continue and not is_loop_label:
                 raise QueryError(f'block label "{label}" cannot be used in CONTINUE', "42601")
         elif not any(loop for _, loop in self._labels):
-            hint = "" if again else ", unless it has a label"
+            hint = "" if is_continue else ", unless it has a label"
             raise QueryError(f"{word} cannot be used outside a loop{hint}", "42601")
-        return syntax.Exit(line, again, label, condition)
+        return syntax.Exit(line, is_continue, label, condition)
 
     # ---- results and errors ----------------------------------------------------------------------
 
@@ -326,9 +326,9 @@ class Parser(Reader):
             message = self.string()
             while self.accept_sign(","):
                 arguments.append(self.sql(",", ";", "using", keep=True))
-            wanted = message.replace("%%", "").count("%")
-            if wanted != len(arguments):
-                many = "many" if len(arguments) > wanted else "few"
+            placeholders = message.replace("%%", "").count("%")
+            if placeholders != len(arguments):
+                many = "many" if len(arguments) > placeholders else "few"
                 raise QueryError(f"too {many} parameters specified for RAISE", "42601")
         elif self.accept("sqlstate"):
             condition = name = self.sqlstate()

@@ -27,7 +27,7 @@ from shardforge.sql.routines.assignment import assign
 from shardforge.sql.routines.fragments import truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.statements import Leave, Signal
-from shardforge.sql.routines.wording import words_for
+from shardforge.sql.routines.wording import statement_name
 
 LINES_MAX: Final = 150
 DEPTH_MAX: Final = 12
@@ -47,12 +47,12 @@ class Program:
 
     def run(self, frame: Frame, body: syntax.Body) -> Awaitable[Signal]:
         """Run statements in order, until one returns a signal."""
-        made = self._made.get(id(body))
-        if made is None:
-            made = self._made[id(body)] = _Writer(frame.body).coroutine(body), body
+        entry = self._made.get(id(body))
+        if entry is None:
+            entry = self._made[id(body)] = _Writer(frame.body).coroutine(body), body
         if frame.ready:
             frame.check_ready()
-        running: Awaitable[Signal] = made[0](frame, frame.values, frame.ready, frame.given)
+        running: Awaitable[Signal] = entry[0](frame, frame.values, frame.ready, frame.given)
         return running
 
 
@@ -77,23 +77,23 @@ class _Writer:
         if size > 1 and not self._is_full():  # split evenly, as a long chain of calls would overflow the stack
             size = max(size, PARTS_MAX - 1)
             for start in range(0, len(body), size):
-                self._apart(body[start : start + size])
+                self._call_coroutine(body[start : start + size])
             return
-        for place, statement in enumerate(body):
+        for index, statement in enumerate(body):
             if self._is_full():
-                self._apart(body[place:])
+                self._call_coroutine(body[index:])
                 return
             self._statement(statement)
 
     def _is_full(self) -> bool:
         return len(self._source.lines) > LINES_MAX or self._source.depth > DEPTH_MAX
 
-    def _apart(self, body: syntax.Body) -> None:
+    def _call_coroutine(self, body: syntax.Body) -> None:
         self._add(f"signal = await frame.body.program.run(frame, {self._name(body)})")
         self._follow_signal()
 
     def _begin(self, statement: syntax.Statement) -> None:
-        word = self._name(f"at {words_for(statement)}")
+        word = self._name(f"at {statement_name(statement)}")
         self._add(f"frame.line = {self._name(statement.line)}; frame.word = {word}; {self._yield}")
 
     def _statement(self, statement: syntax.Statement) -> None:
@@ -105,14 +105,14 @@ class _Writer:
             case syntax.Case():
                 self._case(statement)
             case syntax.Loop() | syntax.ForRange() if self._loop is not None:
-                self._apart([statement])
+                self._call_coroutine([statement])
             case syntax.Loop():
                 self._begin(statement)
-                self._repeat(statement, f"while {self._truth(statement.condition)}:")
+                self._loop_block(statement, f"while {self._truth(statement.condition)}:")
             case syntax.ForRange():
                 self._begin(statement)
                 self._add(f"numbers = await {self._name(statements.numbers_of)}(frame, {self._name(statement)})")
-                self._repeat(statement, f"for values[{statement.slot:d}] in numbers:")
+                self._loop_block(statement, f"for values[{statement.slot:d}] in numbers:")
                 self._add(f"values[{self._routine.found:d}] = bool(numbers)")
             case syntax.Exit():
                 self._exit(statement)
@@ -168,14 +168,14 @@ class _Writer:
         self, branches: list[tuple[syntax.Fragment, syntax.Body]]
     ) -> list[tuple[syntax.Fragment, syntax.Body]]:
         """Generate the first `PARTS_MAX` branches, and return the rest."""
-        for place, (condition, body) in enumerate(branches[:PARTS_MAX]):
-            with self._source.block(f"{'elif' if place else 'if'} {self._truth(condition)}:"):
+        for index, (condition, body) in enumerate(branches[:PARTS_MAX]):
+            with self._source.block(f"{'elif' if index else 'if'} {self._truth(condition)}:"):
                 self._body(body)
         return branches[PARTS_MAX:]
 
     # ---- loops -----------------------------------------------------------------------------------
 
-    def _repeat(self, loop: syntax.Loop | syntax.ForRange, head: str) -> None:
+    def _loop_block(self, loop: syntax.Loop | syntax.ForRange, head: str) -> None:
         self._loop = loop
         with self._source.block(head):
             if not loop.body:  # an empty body has no statement to supply a yield point

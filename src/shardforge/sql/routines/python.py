@@ -32,7 +32,7 @@ from shardforge.sql.types.values import Array, Record
 PYTHON: Final = "python"
 """The name of the language."""
 _PROGRAM: Final = Path(__file__).with_name("python_program.py")
-_THEMSELVES: Final = (oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.FLOAT4, oids.FLOAT8, oids.BYTEA)
+_NATIVE_TYPES: Final = (oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.FLOAT4, oids.FLOAT8, oids.BYTEA)
 _JSON: Final = (oids.JSON, oids.JSONB)
 _BYTES_MAX: Final = 256 << 20
 _json: Final = msgspec.json.Encoder(decimal_format="number")
@@ -41,7 +41,7 @@ _json: Final = msgspec.json.Encoder(decimal_format="number")
 def argument_names(names: Sequence[str]) -> list[str]:
     """The Python parameter names: each SQL name that is a valid identifier, plus the list `args` of all values."""
     found = [name if name.isidentifier() and not keyword.iskeyword(name) else "" for name in names]
-    return [name or f"_argument{place}" for place, name in enumerate(found, 1)] + ["args"]
+    return [name or f"_argument{index}" for index, name in enumerate(found, 1)] + ["args"]
 
 
 def check(routine: Routine) -> None:
@@ -65,7 +65,7 @@ class Interpreter:
     def __init__(self, *, enabled: bool) -> None:
         self._enabled = enabled
         self._process: Process | None = None
-        self._known: set[str] = set()
+        self._sent_functions: set[str] = set()
 
     @property
     def is_running(self) -> bool:
@@ -82,7 +82,7 @@ class Interpreter:
         given = body.variables[: len(inputs(routine))]
         key = f"{routine.id}.{routine.version}"
         values = [to_python(frame.values[place], v.type, frame.context) for place, v in enumerate(given)]
-        source = None if key in self._known else routine.source
+        source = None if key in self._sent_functions else routine.source
         request = (
             key,
             routine.name,
@@ -92,7 +92,7 @@ class Interpreter:
             body.returns_set,
         )
         result, failure = await self._ask(msgspec.msgpack.encode(request))
-        self._known.add(key)
+        self._sent_functions.add(key)
         if failure is not None:
             kind, message, traceback = failure
             raise QueryError(f"{kind}: {message}", "38000", context=traceback)
@@ -112,19 +112,19 @@ class Interpreter:
             process.stdin.write(len(data).to_bytes(4, "big") + data)
             await process.stdin.drain()
             head = await process.stdout.readexactly(4)
-            answer = await process.stdout.readexactly(int.from_bytes(head, "big"))
+            response = await process.stdout.readexactly(int.from_bytes(head, "big"))
         except OSError, asyncio.IncompleteReadError:
             await self.end()
             raise QueryError("the process that runs Python functions has exited", "38000") from None
         except BaseException:
             await self.end()
             raise
-        return msgspec.msgpack.decode(answer, ext_hook=extension)
+        return msgspec.msgpack.decode(response, ext_hook=extension)
 
     async def end(self) -> None:
         """Kill the process, even during a call."""
         process, self._process = self._process, None
-        self._known.clear()
+        self._sent_functions.clear()
         if process is not None and process.returncode is None:
             process.kill()
             await process.wait()
@@ -135,7 +135,7 @@ class Interpreter:
 
 def to_python(value: Any, type_oid: int, context: EvalContext) -> Any:
     """Convert an SQL value to the form that is sent to the process."""
-    if value is None or type_oid in _THEMSELVES:
+    if value is None or type_oid in _NATIVE_TYPES:
         return value
     if isinstance(value, Record):
         fields = zip(value.names, value, value.types, strict=True)
@@ -198,7 +198,7 @@ def as_result(frame: Frame, value: Any) -> Any:
         given = value
     else:
         raise QueryError("the function must return a row: a dictionary, or a list with one item per column", "42804")
-    made = [from_python(item, oid, context) for item, (_, oid, _) in zip(given, body.fields, strict=True)]
-    row = Record(made, tuple(f[1] for f in body.fields), tuple(f[0] for f in body.fields))
+    field_values = [from_python(item, oid, context) for item, (_, oid, _) in zip(given, body.fields, strict=True)]
+    row = Record(field_values, tuple(f[1] for f in body.fields), tuple(f[0] for f in body.fields))
     frame.host.routines.field_domains.check(row, body.result)
     return row

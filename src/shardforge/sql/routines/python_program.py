@@ -55,7 +55,7 @@ def defined(name: str, source: str, arguments: Iterable[str], names: dict[str, A
     return function
 
 
-def _end_with(parent: int) -> None:
+def _exit_with_parent(parent: int) -> None:
     """Exit this process, even during a call, once the parent node has exited."""
     while os.getppid() == parent:
         time.sleep(1)
@@ -64,8 +64,8 @@ def _end_with(parent: int) -> None:
 
 def main() -> None:
     """Serve requests until the session ends."""
-    threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
-    requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    threading.Thread(target=_exit_with_parent, args=(os.getppid(),), daemon=True).start()
+    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # what functions print goes to the node's log
     decoder = msgspec.msgpack.Decoder(ext_hook=extension)
     functions: dict[str, Callable[..., Any]] = {}
@@ -82,8 +82,8 @@ def main() -> None:
             lines = "".join(traceback.format_tb(error.__traceback__)[1:])
             failure = (type(error).__name__, str(error), f"Traceback (most recent call last):\n{lines}".rstrip())
         data = msgspec.msgpack.encode((result, failure))
-        answers.write(len(data).to_bytes(4, "big") + data)
-        answers.flush()
+        responses.write(len(data).to_bytes(4, "big") + data)
+        responses.flush()
 
 
 if __name__ == "__main__":

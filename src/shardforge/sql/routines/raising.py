@@ -101,10 +101,10 @@ def where(frame: Frame) -> str:
         return f"SQL function {frame.body.name} statement {frame.line}"
     if frame.body.language == "python":
         return f"Python function {frame.body.name}"
-    place = f"PL/pgSQL function {frame.body.name}" + (f" line {frame.line} {frame.word}" if frame.line else "")
+    location = f"PL/pgSQL function {frame.body.name}" + (f" line {frame.line} {frame.word}" if frame.line else "")
     query = frame.query
     if query is None:
-        return place
+        return location
     if query.assignment:
-        return f'PL/pgSQL assignment "{query.assignment}"\n{place}'
-    return f'SQL {"statement" if query.is_statement else "expression"} "{query.text}"\n{place}'
+        return f'PL/pgSQL assignment "{query.assignment}"\n{location}'
+    return f'SQL {"statement" if query.is_statement else "expression"} "{query.text}"\n{location}'

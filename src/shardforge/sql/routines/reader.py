@@ -210,9 +210,9 @@ class Reader:
 
     def query(self, *ends: str) -> Fragment:
         """Read a statement up to one of these terminators."""
-        made = self.sql(*ends)
-        made.is_statement = True
-        return made
+        fragment = self.sql(*ends)
+        fragment.is_statement = True
+        return fragment
 
     def fragment(self, text: str, line: int) -> Fragment:
         """Create a fragment in the current scope."""
@@ -421,11 +421,11 @@ class Reader:
                     name = self.name()
                     self.at += 1
                 value = self.sql(",", ")", keep=True)
-                name, own = name or next(iter(cursor.names[len(given) :]), ""), self.variables[slot].name
+                name, cursor_name = name or next(iter(cursor.names[len(given) :]), ""), self.variables[slot].name
                 if name not in cursor.names:
-                    raise QueryError(f'cursor "{own}" has no such argument', "42601")
+                    raise QueryError(f'cursor "{cursor_name}" has no such argument', "42601")
                 if name in given:
-                    message = f'value for parameter "{name}" of cursor "{own}" specified more than once'
+                    message = f'value for parameter "{name}" of cursor "{cursor_name}" specified more than once'
                     raise QueryError(message, "42601")
                 given[name] = value
                 if self.accept_sign(")"):

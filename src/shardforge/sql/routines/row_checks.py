@@ -43,16 +43,16 @@ class FieldDomains:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._known: dict[int, tuple[list[_Rule], Any]] = {}
+        self._rules_by_type: dict[int, tuple[list[_Rule], Any]] = {}
         """The rules of each type, with their dependencies."""
 
     def rules(self, type_oid: int) -> list[_Rule]:
         """The checks of a row type. If it is a domain over a row type, they include the domain's own constraints."""
         if type_oid == oids.RECORD:
             return []
-        known = self._known.get(type_oid)
+        known = self._rules_by_type.get(type_oid)
         if known is None or not self._host.holds(known[1]):
-            known = self._known[type_oid] = self._host.recorded(partial(_bind_rules, type_oid))
+            known = self._rules_by_type[type_oid] = self._host.recorded(partial(_bind_rules, type_oid))
         return known[0]
 
     def check(self, row: Record, type_oid: int, columns: Sequence[OutputColumn | Column] = ()) -> None:
@@ -70,13 +70,13 @@ class FieldDomains:
         row_type = None if row.columns else self._host.catalog.row_type(type_oid)
         return row.columns if row_type is None else fields_of(row_type)
 
-    def check_field(self, row: Record, type_oid: int, place: int, domain: int = 0) -> None:
-        """Check the field at `place` after an assignment, unless the value already had its domain.
+    def check_field(self, row: Record, type_oid: int, position: int, domain: int = 0) -> None:
+        """Check the field at `position` after an assignment, unless the value already had its domain.
 
         Raises: 23502, 23514.
         """
         for rule in self.rules(type_oid):
-            if rule.place == place and not (domain and domain == rule.domain):
+            if rule.place == position and not (domain and domain == rule.domain):
                 rule.check((), ParameterContext(self._host.context().eval, (row,)))
 
     def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
@@ -93,14 +93,14 @@ def _bind_rules(type_oid: int, environment: BindEnvironment) -> list[_Rule]:
     row, shared = environment.catalog.row_type(type_oid), Shared(environment)
     domain = environment.catalog.domain_by_id(type_oid)
     if domain is not None:
-        whole = ordered(in_domains(shared, Param(0, domain.type_oid), type_oid), shared)
-        return [_Rule(0, 0, compile_expression(whole, {}))]
+        domain_check = ordered(in_domains(shared, Param(0, domain.type_oid), type_oid), shared)
+        return [_Rule(0, 0, compile_expression(domain_check, {}))]
     rules = []
-    for place, field in enumerate(() if row is None else fields_of(row)):
-        value = FieldSelect(Param(0, type_oid), place, field.type_oid, field.typmod)
+    for position, field in enumerate(() if row is None else fields_of(row)):
+        value = FieldSelect(Param(0, type_oid), position, field.type_oid, field.typmod)
         checked = ordered(in_domains(shared, value, field.domain), shared)
         if checked is not value:
-            rules.append(_Rule(place, field.domain, compile_expression(checked, {})))
+            rules.append(_Rule(position, field.domain, compile_expression(checked, {})))
     return rules
 
 
@@ -109,9 +109,9 @@ def require_types(types: Sequence[int], fields: Fields, message: str) -> None:
     if len(types) != len(fields):
         detail = f"Number of returned columns ({len(types)}) does not match expected column count ({len(fields)})."
         raise QueryError(message, "42804", detail=detail)
-    for place, type_oid in enumerate(types):
-        if type_oid != fields[place][1]:
-            raise _mismatch(type_oid, fields, place, message)
+    for position, type_oid in enumerate(types):
+        if type_oid != fields[position][1]:
+            raise _mismatch(type_oid, fields, position, message)
 
 
 def as_returned(row: Record, fields: Fields, context: EvalContext, message: str) -> Record:
@@ -122,18 +122,18 @@ def as_returned(row: Record, fields: Fields, context: EvalContext, message: str)
     """
     require_types(row.types, fields, message)
     values = list(row)
-    for place, (_, type_oid, typmod) in enumerate(fields):
+    for position, (_, type_oid, typmod) in enumerate(fields):
         if typmod >= 0:
             try:
-                made = values[place] = converted(row[place], type_oid, type_oid, typmod, context)
+                coerced = values[position] = converted(row[position], type_oid, type_oid, typmod, context)
             except DatabaseError:
-                raise _mismatch(type_oid, fields, place, message) from None
-            if made != row[place] and repr(made) != repr(row[place]):  # NaN is unequal to itself
-                raise _mismatch(type_oid, fields, place, message)
+                raise _mismatch(type_oid, fields, position, message) from None
+            if coerced != row[position] and repr(coerced) != repr(row[position]):  # NaN is unequal to itself
+                raise _mismatch(type_oid, fields, position, message)
     return Record(values, row.types, tuple([name for name, _, _ in fields]))
 
 
-def _mismatch(type_oid: int, fields: Fields, place: int, message: str) -> QueryError:
-    given, wanted = format_type(type_oid), format_type(*fields[place][1:])
-    detail = f"Returned type {given} does not match expected type {wanted} in column {place + 1}."
+def _mismatch(type_oid: int, fields: Fields, position: int, message: str) -> QueryError:
+    actual, expected = format_type(type_oid), format_type(*fields[position][1:])
+    detail = f"Returned type {actual} does not match expected type {expected} in column {position + 1}."
     return QueryError(message, "42804", detail=detail)

@@ -27,7 +27,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.execute.spilling.held_rows import let_go, mapped
 from shardforge.sql.functions.json import record as json_record
-from shardforge.sql.plan.constants import fails_when_planned
+from shardforge.sql.plan.constants import fails_when_folded
 from shardforge.sql.routines.assignment import record_of
 from shardforge.sql.routines.conversion import as_row, cast, converted
 from shardforge.sql.routines.fragments import ONLY_COUNTED, Rows, Value, rows_of
@@ -35,7 +35,7 @@ from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.validation import check_columns, only_expression, returns_whole_row
 from shardforge.sql.types import oids
 
-_UNKNOWN: Final = object()
+_NOT_EVALUATED: Final = object()
 
 
 class Suspended:
@@ -63,11 +63,11 @@ async def run_sql(frame: Frame) -> Any:
     """
     body = frame.body
     found = Rows((), [], 0)
-    wanted = AS_FETCHED if frame.on_demand else 0 if body.returns_set else 1
+    row_limit = AS_FETCHED if frame.on_demand else 0 if body.returns_set else 1
     for number, statement in enumerate(body.statements, 1):
         frame.line = number
         yield_point()
-        found = await rows_of(frame, statement, ONLY_COUNTED if number < len(body.statements) else wanted)
+        found = await rows_of(frame, statement, ONLY_COUNTED if number < len(body.statements) else row_limit)
     if found.later is not None:
         return Suspended(frame, found.columns, found.later)
     try:
@@ -84,12 +84,12 @@ def _results(frame: Frame, found: Rows) -> Any:
     if found.rows and found.columns is not body.fitting:
         check_columns(body, found.columns)
         body.fitting = found.columns
-    whole = returns_whole_row(body, found.columns)
+    is_whole_row = returns_whole_row(body, found.columns)
     if body.checked and found.rows:
         frame.result_domains = [column.checked_domain for column in found.columns]
     elif body.checked:  # the NULL for an empty result is not checked
         frame.result_domains = [variable.domain for variable in body.checked]
-    rows = mapped(partial(_whole_row, frame, found) if whole else partial(_result, frame, found), found.rows)
+    rows = mapped(partial(_whole_row, frame, found) if is_whole_row else partial(_result, frame, found), found.rows)
     if body.returns_set:
         return rows
     try:
@@ -101,9 +101,9 @@ def _results(frame: Frame, found: Rows) -> Any:
 def _result(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
     body = frame.body
     if body.fields:
-        made = as_row(record_of(found.columns, row), body.fields, frame.context)
-        frame.host.routines.field_domains.check(made, body.result, found.columns)
-        return made
+        record = as_row(record_of(found.columns, row), body.fields, frame.context)
+        frame.host.routines.field_domains.check(record, body.result, found.columns)
+        return record
     if body.result == oids.RECORD:
         return record_of(found.columns, row)
     return converted(row[0], found.columns[0].type, body.result, -1, frame.context)
@@ -116,10 +116,10 @@ def _whole_row(frame: Frame, found: Rows, row: Sequence[Any]) -> Any:
         return value
     if body.result == oids.RECORD or len(value) != len(body.fields):
         json_record.check_columns(value, tuple(type_oid for _, type_oid, _ in body.fields))
-    made = as_row(value, body.fields, frame.context)
+    record = as_row(value, body.fields, frame.context)
     if found.columns[0].type != body.result:
-        frame.host.routines.field_domains.check(made, body.result)
-    return made
+        frame.host.routines.field_domains.check(record, body.result)
+    return record
 
 
 def result_expression(body: Compiled, environment: BindEnvironment) -> tree.Expression | None:
@@ -157,7 +157,7 @@ def compile_as_expression(body: Compiled, environment: BindEnvironment) -> None:
     except QueryError:  # the call itself will report the error
         return
     body.expression = Value(function, body.result, {}, environment.needs.listed())
-    body.only_computes = dependence(bound) is not Dependence.ROW and not fails_when_planned((bound,))
+    body.only_computes = dependence(bound) is not Dependence.ROW and not fails_when_folded((bound,))
 
 
 class Arguments(Sequence[Any]):
@@ -165,12 +165,12 @@ class Arguments(Sequence[Any]):
 
     def __init__(self, compute: Callable[[int], Any], count: int) -> None:
         self._compute = compute
-        self._values = [_UNKNOWN] * count
+        self._values = [_NOT_EVALUATED] * count
 
     def __len__(self) -> int:
         return len(self._values)
 
     def __getitem__(self, place: Any) -> Any:
-        if self._values[place] is _UNKNOWN:
+        if self._values[place] is _NOT_EVALUATED:
             self._values[place] = self._compute(place)
         return self._values[place]

@@ -69,10 +69,10 @@ def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: C
         return update
     for trigger in before:
         environment.catalog.routines.get(trigger.routine)  # record the plan's dependency on the function
-    rest = replace_struct(table, triggers=tuple(one for one in firing if one not in before))
+    without_folded = replace_struct(table, triggers=tuple(one for one in firing if one not in before))
     assignments = (*[one for one in update.assignments if one[0] not in stamped], *stamps)
     return replace(
-        update, table=rest, assignments=assignments, implied=frozenset(stamped - {*dict(update.assignments)})
+        update, table=without_folded, assignments=assignments, implied=frozenset(stamped - {*dict(update.assignments)})
     )
 
 

@@ -49,8 +49,8 @@ PART: Final = "\0part"
 """The name of the savepoint of a block with exception handlers. No SQL name can collide with it."""
 _NOT_OTHERS: Final = ("57014", "P0004")
 """The errors that WHEN OTHERS does not catch: a cancelled statement and a failed assertion."""
-_OTHER_FIELDS: Final = "returned record type does not match expected record type"
-_OTHER_COLUMNS: Final = "structure of query does not match function result type"
+_RECORD_MISMATCH: Final = "returned record type does not match expected record type"
+_QUERY_MISMATCH: Final = "structure of query does not match function result type"
 _INITIALIZATION: Final = "during statement block local variable initialization"
 _CHANGES: Final = ("insert", "update", "delete", "merge")
 
@@ -318,8 +318,8 @@ def _one_column(type_oid: int) -> tuple[OutputColumn, ...]:
 async def _return(frame: Frame, statement: syntax.Return) -> Signal:
     if statement.value is None:
         return DONE
-    wanted = 0 if frame.body.fields or frame.body.result == oids.TRIGGER else frame.body.result
-    returned = Returned(*await value_of(frame, statement.value, (wanted, -1)))
+    result_type = 0 if frame.body.fields or frame.body.result == oids.TRIGGER else frame.body.result
+    returned = Returned(*await value_of(frame, statement.value, (result_type, -1)))
     if frame.body.checked:
         frame.result_domains = (domain_of(statement.value),)
     return returned
@@ -328,15 +328,15 @@ async def _return(frame: Frame, statement: syntax.Return) -> Signal:
 def output_row(frame: Frame) -> Any:
     """The values of the OUT parameters: a row, or the only value."""
     values = [frame.values[slot] for slot in frame.body.outputs]
-    return _typed(frame, values) if frame.body.fields else values[0]
+    return _result_record(frame, values) if frame.body.fields else values[0]
 
 
-def _typed(frame: Frame, values: Sequence[Any]) -> Record:
+def _result_record(frame: Frame, values: Sequence[Any]) -> Record:
     fields = frame.body.fields
     return Record(values, tuple(field[1] for field in fields), tuple(field[0] for field in fields))
 
 
-def returned_row(frame: Frame, value: Record, type_oid: int, message: str = _OTHER_FIELDS) -> Record:
+def returned_row(frame: Frame, value: Record, type_oid: int, message: str = _RECORD_MISMATCH) -> Record:
     """Convert a row to the result of a function whose fields are known. Raises: 42804, 23502, 23514."""
     body = frame.body
     row = as_returned(value, body.fields, frame.context, message)
@@ -364,12 +364,12 @@ async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
         else:
             results.append(returned_row(frame, value, type_oid))
     else:
-        made = with_checked_fields(frame, converted(value, type_oid, body.result, -1, frame.context), type_oid)
-        results.append(_unless_refused_null(frame, domain_of(statement.value), made))
+        element = with_checked_fields(frame, converted(value, type_oid, body.result, -1, frame.context), type_oid)
+        results.append(_check_null_element(frame, domain_of(statement.value), element))
     return None
 
 
-def _unless_refused_null(frame: Frame, domain: int, value: Any) -> Any:
+def _check_null_element(frame: Frame, domain: int, value: Any) -> Any:
     """Return an element of a result set, first checking it against the result's domain if it is NULL.
 
     A NULL passes if its source already had that domain. The check cannot wait until the function returns, because only
@@ -387,12 +387,12 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
         command = found.tag.rstrip("0123456789 ")
         raise QueryError(f"{'SELECT INTO' if command == 'SELECT' else command} query does not return tuples", "42601")
     try:
-        as_result = _as_result(frame, found.columns)
+        as_result = _row_converter(frame, found.columns)
         for rows in batches_of(found.rows):
-            made: Iterable[Any] = map(as_result, each(rows))
+            elements: Iterable[Any] = map(as_result, each(rows))
             if frame.body.checked_fields:
-                made = (with_checked_fields(frame, row, oids.RECORD, found.columns) for row in made)
-            results.extend(made)
+                elements = (with_checked_fields(frame, row, oids.RECORD, found.columns) for row in elements)
+            results.extend(elements)
     finally:
         let_go(found.rows)
     frame.count = len(found.rows)
@@ -400,27 +400,27 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
     return None
 
 
-def _as_result(frame: Frame, columns: Sequence[OutputColumn]) -> Callable[[Any], Any]:
+def _row_converter(frame: Frame, columns: Sequence[OutputColumn]) -> Callable[[Any], Any]:
     """The function that converts a query's row to a result. Raises: 42804 if the columns do not match."""
     body = frame.body
     if not body.fields and body.result == oids.RECORD:
         return partial(record_of, columns)
-    wanted = body.fields or (("", body.result, -1),)
-    require_types([column.type for column in columns], wanted, _OTHER_COLUMNS)
+    fields = body.fields or (("", body.result, -1),)
+    require_types([column.type for column in columns], fields, _QUERY_MISMATCH)
     if not body.fields:
         return (
-            (lambda row: _unless_refused_null(frame, columns[0].checked_domain, row[0]))
+            (lambda row: _check_null_element(frame, columns[0].checked_domain, row[0]))
             if body.checked
             else itemgetter(0)
         )
-    has_modifiers = any(field[2] not in (-1, column.typmod) for field, column in zip(wanted, columns, strict=True))
+    has_modifiers = any(field[2] not in (-1, column.typmod) for field, column in zip(fields, columns, strict=True))
     if has_modifiers or frame.host.routines.field_domains.rules(body.result):
         return partial(_checked_result, frame, columns)
-    return partial(_typed, frame)
+    return partial(_result_record, frame)
 
 
 def _checked_result(frame: Frame, columns: Sequence[OutputColumn], values: Sequence[Any]) -> Record:
-    row = as_returned(_typed(frame, values), frame.body.fields, frame.context, _OTHER_COLUMNS)
+    row = as_returned(_result_record(frame, values), frame.body.fields, frame.context, _QUERY_MISMATCH)
     frame.host.routines.field_domains.check(row, frame.body.result, columns)
     return row
 

@@ -20,7 +20,7 @@ from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.functions.registry import is_implemented
 
-OF_SYMBOLS: Final = ("c", "internal")
+SYMBOL_LANGUAGES: Final = ("c", "internal")
 """The languages whose source is the name of a C function."""
 
 
@@ -39,11 +39,11 @@ def call_of(routine: Routine) -> str:
     if routine.language == "c" and extension not in pgdata.extensions():
         raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c supports only built-in extensions.")
     rows = [*pgdata.procs(extension), *(() if extension else pgdata.procs(pgdata.NEWER))]
-    named = [row for row in rows if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
+    named = [row for row in rows if row.prosrc == routine.source and row.prolang in SYMBOL_LANGUAGES]
     if not named and routine.language == "internal":
         raise QueryError(f'there is no built-in function named "{routine.source}"', "42883")
-    wanted = _shape(row_of(routine))
-    found = next((row for row in named if _shape(row) == wanted and is_implemented(row)), None)
+    signature = _signature(row_of(routine))
+    found = next((row for row in named if _signature(row) == signature and is_implemented(row)), None)
     if found is None:
         raise unsupported(f'function "{routine.source}" in LANGUAGE {routine.language} with these types')
     name = f"{STORED_EXTENSION}{found.oid}" if extension else quote_qualified("pg_catalog", found.proname)
@@ -53,5 +53,5 @@ def call_of(routine: Routine) -> str:
     return f"SELECT * FROM {name}({', '.join(arguments)})"
 
 
-def _shape(row: pgdata.ProcRow) -> tuple[object, ...]:
+def _signature(row: pgdata.ProcRow) -> tuple[object, ...]:
     return row.prokind, row.proargtypes, row.proallargtypes, row.prorettype, row.proretset

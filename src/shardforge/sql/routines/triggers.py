@@ -88,9 +88,9 @@ def result_of(frame: Frame, trigger: Trigger, event: Event, value: Any) -> Recor
         return None
     if not isinstance(value, Record):
         raise QueryError("cannot return non-composite value from function returning composite type", "42804")
-    given = event.new or event.old
-    assert given is not None, "a row is being changed"
-    if value.names is given.names:  # it is NEW or OLD, whose typmods were applied on each assignment
+    event_row = event.new or event.old
+    assert event_row is not None, "a row is being changed"
+    if value.names is event_row.names:  # it is NEW or OLD, whose typmods were applied on each assignment
         return value
     fields = tuple([(column.name, column.type_oid, column.typmod) for column in fields_of(event.table)])
     message = "returned row structure does not match the structure of the triggering table"

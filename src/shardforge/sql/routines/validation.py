@@ -25,7 +25,7 @@ from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.extra_checks import Notice, extra_check
 from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.python import PYTHON, check
-from shardforge.sql.routines.symbols import OF_SYMBOLS
+from shardforge.sql.routines.symbols import SYMBOL_LANGUAGES
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.triggers import trigger_body
 from shardforge.sql.routines.variables import VariableResolver
@@ -62,7 +62,7 @@ def check_polymorphic(results: Iterable[int], types: Sequence[int]) -> None:
         )
 
 
-def _example(type_oid: int) -> int:
+def _concrete_type(type_oid: int) -> int:
     """Return a concrete type to validate a polymorphic type with. Any other type is returned unchanged."""
     if type_oid in (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY):
         return type_by_oid(oids.INT4).array
@@ -77,7 +77,7 @@ def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> 
     """Raise an error if a routine's body is invalid, and emit the warnings that the settings enable."""
     types = [p.type_oid for p in inputs(routine)]
     check_polymorphic([routine.result_type, *(p.type_oid for p in outputs(routine))], types)
-    if routine.language in ("sql", *OF_SYMBOLS):
+    if routine.language in ("sql", *SYMBOL_LANGUAGES):
         if not any(oid in POLYMORPHIC for oid in types):
             body = compiled(routine, types, routine.result_type, environment)
             try:
@@ -101,7 +101,7 @@ def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> 
             )
         body = trigger_body(routine, environment)
     else:
-        body = compiled(routine, [_example(oid) for oid in types], routine.result_type, environment)
+        body = compiled(routine, [_concrete_type(oid) for oid in types], routine.result_type, environment)
         check_returns(body)
     check_fragments(body)
     for name in body.shadowing:
@@ -122,22 +122,22 @@ def check_fragments(body: Compiled) -> None:
 
 def check_returns(body: Compiled) -> None:
     """Check that each RETURN has a value if and only if one is required. Raises: 42601, 42804."""
-    place, is_procedure = "", body.routine is not None and body.routine.kind == "p"
+    routine_kind, is_procedure = "", body.routine is not None and body.routine.kind == "p"
     if body.returns_set:
-        place = "function returning set"
+        routine_kind = "function returning set"
     elif is_procedure:
-        place = "a procedure"
+        routine_kind = "a procedure"
     elif body.result in (oids.VOID, oids.EVENT_TRIGGER):
-        place = "function returning void"
+        routine_kind = "function returning void"
     elif body.outputs:
-        place = "function with OUT parameters"
+        routine_kind = "function with OUT parameters"
     for statement in body.returns:
-        if statement.value is None and not place:
+        if statement.value is None and not routine_kind:
             raise QueryError('missing expression at or near ";"', "42601")
-        if statement.value is not None and place:
+        if statement.value is not None and routine_kind:
             hint = "Use RETURN NEXT or RETURN QUERY." if body.returns_set else ""
             state = "42601" if is_procedure else "42804"
-            raise QueryError(f"RETURN cannot have a parameter in {place}", state, hint=hint)
+            raise QueryError(f"RETURN cannot have a parameter in {routine_kind}", state, hint=hint)
 
 
 def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None:
@@ -207,8 +207,8 @@ def _answer(node: Node, environment: BindEnvironment) -> Node | None:
     found = environment.catalog.relation(relation.get("schemaname"), relation["relname"], environment.search_path)
     if not isinstance(found, Table | View) or not found.rules:
         return node
-    wanted = inner.get("returningClause")
-    return None if wanted is None else {"SelectStmt": select(wanted["exprs"], [{"RangeVar": relation}])}
+    returning = inner.get("returningClause")
+    return None if returning is None else {"SelectStmt": select(returning["exprs"], [{"RangeVar": relation}])}
 
 
 def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
@@ -218,11 +218,11 @@ def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
         node, last = statement.node, None
         if next(iter(node)) not in _QUERIES or "intoClause" in node.get("SelectStmt", {}):
             continue
-        answer = _answer(checked(statement).node, environment)
-        if answer is None:
+        result_statement = _answer(checked(statement).node, environment)
+        if result_statement is None:
             continue
         _declare(body, fragment, environment)
-        bound = bind_statement(answer, environment)
+        bound = bind_statement(result_statement, environment)
         if len(environment.parameter_types) > len(body.variables):
             raise QueryError(f"there is no parameter ${len(environment.parameter_types)}", "42P02")
         last = bound.outputs if isinstance(bound, Query) else bound.returning
@@ -246,18 +246,18 @@ def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
     """Check that the last statement of an SQL body returns columns that match its result. Raises: 42P13."""
     if (body.result == oids.RECORD and not body.fields) or returns_whole_row(body, last):
         return
-    wanted = [field[1] for field in body.fields] or [body.result]
-    if len(last) != len(wanted):
-        few = "too few" if len(last) < len(wanted) else "too many"
+    expected = [field[1] for field in body.fields] or [body.result]
+    if len(last) != len(expected):
+        few = "too few" if len(last) < len(expected) else "too many"
         detail = "Final statement must return exactly one column."
         raise mismatch(body, f"Final statement returns {few} columns." if body.fields else detail)
-    for place, (column, type_oid) in enumerate(zip(last, wanted, strict=True), 1):
+    for position, (column, type_oid) in enumerate(zip(last, expected, strict=True), 1):
         if type_oid not in POLYMORPHIC and not can_coerce(column.type, type_oid, Coercion.ASSIGNMENT):
             detail = f"Actual return type is {format_type(column.type)}."
             if body.fields:
                 detail = (
                     f"Final statement returns {format_type(column.type)} instead of {format_type(type_oid)}"
-                    f" at column {place}."
+                    f" at column {position}."
                 )
             raise mismatch(body, detail)
 

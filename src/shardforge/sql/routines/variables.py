@@ -154,11 +154,11 @@ class VariableResolver:
         for name in rest:
             if fields is None:
                 return None
-            place = next((i for i, one in enumerate(fields) if one[0] == name), None)
-            if place is None:
+            position = next((i for i, one in enumerate(fields) if one[0] == name), None)
+            if position is None:
                 raise QueryError(f'record "{variable.name}" has no field "{name}"', "42703")
-            _, type_oid, typmod = fields[place]
-            expression = FieldSelect(expression, place, type_oid, typmod)
+            _, type_oid, typmod = fields[position]
+            expression = FieldSelect(expression, position, type_oid, typmod)
             fields = row_fields(catalog, type_oid)
         return expression
 

@@ -33,7 +33,7 @@ _WORDS: Final[dict[type, str]] = {
 }
 
 
-def words_for(statement: syntax.Statement) -> str:
+def statement_name(statement: syntax.Statement) -> str:
     """The kind of a statement, such as "RETURN QUERY"."""
     return _variant(statement) or _WORDS[type(statement)]
 

@@ -215,7 +215,7 @@ class Instance:
 
     def user_of(self, session: Process) -> str:
         """Return the current name of the session's login role, or "" if the role was dropped."""
-        role = session.settings.login(self.catalog.of_roles())
+        role = session.settings.login(self.catalog.role_snapshot())
         return "" if role.name.startswith(DROPPED_ROLE) else role.name
 
     def add(self, session: Process) -> None:
@@ -242,8 +242,8 @@ class Instance:
             self.telemetry.count_connections(-1)
             if session.origin.host:
                 session.counts.session_us += session.counts.time_since(session.started_us, self.clock.wall_us())
-            waiting, self.ends_awaited = self.ends_awaited, []
-            for waiter in waiting:
+            waiters, self.ends_awaited = self.ends_awaited, []
+            for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
 

@@ -46,7 +46,7 @@ from shardforge.sql.virtual.few_relations import FewRelations
 from shardforge.telemetry.counters import LogTotals
 
 
-def _hidden(other: Activity) -> Activity:
+def _redacted(other: Activity) -> Activity:
     """Return a session's activity with the details removed, for a user who lacks the privilege to see them."""
     name, query = other.application_name, "<insufficient privilege>"
     return Activity(other.pid, other.database, other.user, name, None, None, None, query, None, None, None, None)
@@ -105,7 +105,7 @@ class Introspection:
         for doing in processes:
             for other, txn in doing.sessions:
                 watched = self.session.may_watch(other.user)
-                yield other._replace(awaited_lock=waits.get(txn)) if watched else _hidden(other)
+                yield other._replace(awaited_lock=waits.get(txn)) if watched else _redacted(other)
 
     def details(self) -> dict[int, Details]:
         """Return additional details of all sessions, by process id."""
@@ -219,11 +219,11 @@ class Introspection:
         stored = self.snapshot.statistics_of(table)
         tally = self._counters.activity(storage_number(table), self._listed_storages)
         analyzed_us, autoanalyzed_us = (0, 0) if stored is None else (stored.analyzed_us, stored.autoanalyzed_us)
-        asked, unasked = (
+        last_analyze, last_autoanalyze = (
             time - UNIX_EPOCH_TO_2000_US if time else None
             for time in (analyzed_us, max(autoanalyzed_us, tally.autoanalyzed_us))
         )
-        return AnalysisMetrics(tally.changes, tally.analyses, tally.autoanalyses, asked, unasked)
+        return AnalysisMetrics(tally.changes, tally.analyses, tally.autoanalyses, last_analyze, last_autoanalyze)
 
     def index_scans(self, index: Index) -> tuple[int, int]:
         """Return the number of scans of an index, and the number of rows that they found."""
@@ -251,8 +251,8 @@ class Introspection:
         async def read() -> None:
             found: list[LargeObject] = []
             store = await self._objects.store(TableLockMode.ACCESS_SHARE)
-            async for some in store.all(session.transaction()):
-                found += some
+            async for chunk in store.all(session.transaction()):
+                found += chunk
             self._large_objects = found
 
         if self._large_objects is None and tables_of(self.snapshot) is not None:

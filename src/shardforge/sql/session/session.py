@@ -163,10 +163,10 @@ class Session(TransactionControl):
         Parameters keep their types, as in PostgreSQL, because values may already have been decoded or sent with those
         types.
         """
-        again = self._prepare_with(prepared, prepared.declared_types)  # other sessions share this plan
-        if prepared.constants is None and again.parameter_types != prepared.parameter_types:
+        replanned = self._prepare_with(prepared, prepared.declared_types)  # other sessions share this plan
+        if prepared.constants is None and replanned.parameter_types != prepared.parameter_types:
             return self._prepare_with(prepared, prepared.described_types)
-        return again
+        return replanned
 
     def _prepare_with(self, prepared: Prepared, types: tuple[int, ...]) -> Prepared:
         if prepared.part is None:
@@ -258,7 +258,7 @@ class Session(TransactionControl):
         if self.stale is not None:
             self.stale.look(self._transaction)
             if self.stale.has_news():
-                self.forget_rights()
+                self.invalidate_privileges()
 
     def try_run(
         self, prepared: Prepared, params: Sequence[Any], is_last: bool = False, is_audited: bool = False
@@ -270,10 +270,10 @@ class Session(TransactionControl):
         """
         if self.status == "E":
             return None
-        if self.settings.audit is not None and not is_audited and not self.auditor.lets_pass(prepared):
+        if self.settings.audit is not None and not is_audited and not self.auditor.may_skip(prepared):
             return None
         if prepared.outline is not None:
-            chosen = partition_plans.known_plan(self, prepared, prepared.arguments(params))
+            chosen = partition_plans.cached_plan(self, prepared, prepared.arguments(params))
             if chosen is None:
                 return None
             prepared = chosen
@@ -322,7 +322,7 @@ class Session(TransactionControl):
         executable = prepared.executable
         if executable is None:  # a rule was created concurrently
             return await dispatch.run(self, prepared, params)
-        self.instance.telemetry.count_ordinary_way(executable.way)
+        self.instance.telemetry.count_ordinary_path(executable.way)
         if self.stale is not None:
             batches = self.stale.stream(executable.stream(self.context(), params))
             return Outcome("SELECT", prepared.columns, batches=batches)
@@ -393,7 +393,7 @@ class Session(TransactionControl):
         """
         if self.in_block or self.has_implicit_transaction or self.holds_resources:
             return False
-        self.forget_call()
+        self.clear_for_reuse()
         try:
             self.discard_all()
         except DatabaseError:  # its role or its database has been dropped
@@ -415,22 +415,22 @@ class Session(TransactionControl):
     async def close(self) -> None:
         """Roll back and release everything after a disconnect. Every step runs, even after an error or cancellation."""
         ended = followed_by(self.rollback(), partial(close_cursors, self.cursors))
-        await followed_by(followed_by(ended, self._leave), self.routines.python.end)
+        await followed_by(followed_by(ended, self._release_resources), self.routines.python.end)
 
-    async def _leave(self) -> None:
+    async def _release_resources(self) -> None:
         """Release advisory locks, channels, prepared statements and temporary tables, even if one step fails."""
         self.timer.stop()
-        leaving = ExitStack()
-        leaving.callback(self.forget_catalog)  # reference cycles may keep the session alive long after it ends
+        cleanup = ExitStack()
+        cleanup.callback(self.forget_catalog)  # reference cycles may keep the session alive long after it ends
         keeps_locks = self.advisory_holds and temporary.schema_of(self)
-        leaving.callback(self.drop_temporary, self.advisory.keep() if keeps_locks else None)
-        leaving.callback(self.instance.remove, self)
-        leaving.callback(self.channels.close)
-        leaving.callback(release_all, self.prepared)
+        cleanup.callback(self.drop_temporary, self.advisory.keep() if keeps_locks else None)
+        cleanup.callback(self.instance.remove, self)
+        cleanup.callback(self.channels.close)
+        cleanup.callback(release_all, self.prepared)
         try:
             await self.advisory.leave()
         finally:
-            leaving.close()
+            cleanup.close()
 
     def drop_temporary(self, unlock: Callable[[], None] | None = None) -> None:
         """Drop the temporary objects of this ended session in the background, and then call `unlock`."""

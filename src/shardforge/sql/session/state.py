@@ -78,7 +78,7 @@ class SessionState(Process):
         self.irreversible_calls = 0
         """The number of function calls with effects that a retry of their statement could neither undo nor replay."""
         self.has_committed = False
-        """Whether anything may have been committed since the session began, or since `forget_call`."""
+        """Whether anything may have been committed since the session began, or since `clear_for_reuse`."""
         self.has_repeated_key = False
         """Whether a transaction was discarded because its commit (idempotency) key was already committed."""
         self.has_shown_writes = False
@@ -133,11 +133,11 @@ class SessionState(Process):
         self.channels = SessionChannels(instance.channels, self.database, process_id, self._begin_for_channels)
         self.adopt_transaction_defaults()
 
-    def forget_call(self) -> None:
+    def clear_for_reuse(self) -> None:
         """Clear the state that could leak to the next user of a pooled session, where clearing it is cheap."""
         self.has_committed = self.has_repeated_key = False
         self.settings.forget_custom()
-        self.routines.forget_portals()
+        self.routines.reset_portal_numbers()
         self.sequences.forget()
         self.statistics.forget()
         self._gaps.forget()
@@ -195,11 +195,11 @@ class SessionState(Process):
         if known is None or known.catalog is not catalog or known.settings_version != self.settings.meaning_version:
             self.settings.follow_database(catalog.database)
             is_past = self.stale is not None and self.stale.schema is not None
-            self.settings.follow_roles(self.instance.catalog.of_roles() if is_past else catalog)
+            self.settings.follow_roles(self.instance.catalog.role_snapshot() if is_past else catalog)
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
 
-    def forget_rights(self) -> None:
+    def invalidate_privileges(self) -> None:
         """Force the user's privileges to be recomputed, even though the catalog used for binding is unchanged."""
         self._known_names = None
 
@@ -223,10 +223,10 @@ class SessionState(Process):
         if dependencies is names.held:
             return True
         if dependencies.scope != names.scope:
-            shared, own = names.shared, names.temporary
-            if shared is None or own is None or dependencies.scope != shared.scope:
+            shared, temp_schema = names.shared, names.temporary
+            if shared is None or temp_schema is None or dependencies.scope != shared.scope:
                 return False
-            if dependencies.touches(names.catalog, own):
+            if dependencies.touches(names.catalog, temp_schema):
                 return False
         return dependencies.checked == names.version or not dependencies.broken_by(names.catalog)
 
@@ -252,10 +252,10 @@ class SessionState(Process):
         """
         if not prepared.has_plan or self.is_fresh(prepared):
             return prepared
-        again = self.runner.prepare_again(prepared)
-        if again.shape != prepared.shape:
-            raise ReshapedError(prepared, again)
-        return self.runner.with_partitions(again, prepared.chosen_for) if prepared.is_chosen else again
+        replanned = self.runner.prepare_again(prepared)
+        if replanned.shape != prepared.shape:
+            raise ReshapedError(prepared, replanned)
+        return self.runner.with_partitions(replanned, prepared.chosen_for) if prepared.is_chosen else replanned
 
     def _viewer(self) -> Viewer:
         return Viewer(self.access, (self._context or self.context()).eval)
@@ -469,7 +469,7 @@ class SessionState(Process):
         transaction.definitions = self.instance.catalog
         transaction.began_us = self.lock_owner.began_us = self.transaction_us
         if settings.skip_damaged:
-            self._gaps.pass_over(transaction)
+            self._gaps.allow_gaps(transaction)
         self.lock_owner.transaction = transaction.id
         return transaction
 

@@ -76,7 +76,7 @@ class Analysis:
         """The tokens (see `tokens_of`) of the indexed columns."""
         indexes = [index for index in table.indexes if is_summarized(index) and (not only or index.id in only)]
         indexed = {part.column_id for index in indexes for part in index.columns}
-        columns = self._of_columns(indexed, summarized=not only)
+        columns = self._column_statistics(indexed, summarized=not only)
         self.statistics = TableStatistics(sample.rows, columns, {}, table.storage_id)
         self.computed_indexes: list[Index] = []
         for index in indexes:
@@ -85,7 +85,7 @@ class Analysis:
             else:
                 self.add_index(index, {})
 
-    def _of_columns(self, indexed: Collection[int], *, summarized: bool) -> dict[int, ColumnStatistics]:
+    def _column_statistics(self, indexed: Collection[int], *, summarized: bool) -> dict[int, ColumnStatistics]:
         default = self._table.text_order or ""
         orders = {one.id: column_order(one.collation, one.type_oid, default) for one in self._table.columns}
         columns: dict[int, ColumnStatistics] = {}
@@ -109,14 +109,14 @@ class Analysis:
             held = [bool(holds(row)) for row in each(self._rows)]
         columns: list[Sequence[Any]] = []
         expressions: dict[int, ColumnStatistics] = {}
-        for place, part in enumerate(index.columns):
+        for position, part in enumerate(index.columns):
             if part.expression is None:
                 columns.append(self._tokens[part.column_id])
                 continue
             evaluate = functions[part.expression]
             values = [evaluate(row) if held is None or held[at] else None for at, row in enumerate(each(self._rows))]
             columns.append(tokens_of(part.type_oid, values))
-            expressions[place] = self._summary(part.type_oid, values, columns[-1], held, unrecorded(part.order))
+            expressions[position] = self._summary(part.type_oid, values, columns[-1], held, unrecorded(part.order))
         share = 1.0 if held is None else self._share(held)
         entries, distinct = float(round(share * self._sample.rows)), [0.0]
         for count in range(1, len(columns) + 1):
@@ -129,31 +129,31 @@ class Analysis:
             distinct.append(min(entries, max(distinct[-1], found, 1.0)))
         self.statistics.indexes[index.id] = IndexStatistics(share, tuple(distinct[1:]), expressions)
 
-    def _share(self, held: list[bool]) -> float:
+    def _share(self, in_index: list[bool]) -> float:
         """Estimate the fraction of rows in a partial index. Even if the sample has none, the table may have a few."""
         weights = [(block.weight, *edges) for block, edges in zip(self._sample.blocks, self._edges, strict=True)]
         total = sum(weight * (end - start) for weight, start, end in weights)
-        found = sum(weight * sum(held[start:end]) for weight, start, end in weights)
+        found = sum(weight * sum(in_index[start:end]) for weight, start, end in weights)
         if found:
             return found / total
         return 0.5 / self._sampled if 0 < self._sampled < self._sample.rows else 0.0
 
     def _summary(
-        self, type_oid: int, values: Sequence[Any], tokens: Sequence[Any], held: list[bool] | None, order: str
+        self, type_oid: int, values: Sequence[Any], tokens: Sequence[Any], in_index: list[bool] | None, order: str
     ) -> ColumnStatistics:
         originals = dict(zip(tokens, values, strict=True))
-        blocks = self._blocks(tokens, held)
+        blocks = self._blocks(tokens, in_index)
         return column_statistics(
             type_oid, blocks, originals, self._target, independent=self._sample.independent, order=order
         )
 
-    def _blocks(self, tokens: Sequence[Any], held: list[bool] | None) -> list[Series]:
-        """Split per-row tokens into the sample's blocks. `held` selects the rows that count, or is None for all."""
+    def _blocks(self, tokens: Sequence[Any], in_index: list[bool] | None) -> list[Series]:
+        """Split per-row tokens into the sample's blocks. `in_index` selects the rows that count, or is None for all."""
         return [
             Series(
-                tokens[start:end] if held is None else [tokens[at] for at in range(start, end) if held[at]],
+                tokens[start:end] if in_index is None else [tokens[at] for at in range(start, end) if in_index[at]],
                 block.weight,
-                END if following is None else tokens[following] if held is None or held[following] else None,
+                END if following is None else tokens[following] if in_index is None or in_index[following] else None,
             )
             for block, (start, end), following in zip(self._sample.blocks, self._edges, self._following, strict=True)
         ]

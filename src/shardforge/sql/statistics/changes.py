@@ -101,8 +101,8 @@ class ChangeCounts:
     def add(self, number: int, count: int, landmarks: Sequence[bytes]) -> None:
         """Add changes that another process counted. `landmarks` are keys spread evenly among them."""
         tally = self.of(number)
-        for place, key in enumerate(landmarks):
-            before, after = (tally.count + count * edge // len(landmarks) for edge in (place, place + 1))
+        for index, key in enumerate(landmarks):
+            before, after = (tally.count + count * edge // len(landmarks) for edge in (index, index + 1))
             if before // tally.stride < after // tally.stride:
                 tally.mark(key)
         tally.count += count

@@ -26,7 +26,7 @@ VALUE_BYTES_MAX: Final = 256
 """A longer value is counted, but is never stored as a common value or a histogram bound."""
 _APPEARANCES_MIN: Final = 6
 """The minimum number of independent occurrences of a common value. With fewer, its frequency is mostly noise."""
-_MEASURED: Final = 256
+_WIDTH_SAMPLE_SIZE: Final = 256
 """The approximate number of values from which the mean width is measured."""
 _SELF_ORDERED: Final = frozenset(
     {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
@@ -141,7 +141,7 @@ def _width(type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any]) -
         return struct.calcsize(f"<{fixed.code}")
     tokens = [token for block in blocks for token in block.values if token is not None]
     encode = valuecodec.variable(type_oid).encode
-    sizes = [len(encode(originals[token])) for token in each(tokens[:: 1 + len(tokens) // _MEASURED])]
+    sizes = [len(encode(originals[token])) for token in each(tokens[:: 1 + len(tokens) // _WIDTH_SAMPLE_SIZE])]
     return 1 + sum(sizes) // len(sizes)
 
 
@@ -157,8 +157,8 @@ def _common(
     elif row_weight <= 1:
         found = [token for token, count in rows.items() if count > mean]
     else:
-        least = mean + 2.5 * math.sqrt(mean * row_weight)
-        found = [token for token, count in rows.items() if count > least and appearances[token] >= _APPEARANCES_MIN]
+        threshold = mean + 2.5 * math.sqrt(mean * row_weight)
+        found = [token for token, count in rows.items() if count > threshold and appearances[token] >= _APPEARANCES_MIN]
     return sorted(found, key=lambda token: (-rows[token], token))[:target]
 
 
@@ -166,8 +166,8 @@ def _sorted(tokens: dict[Any, float], originals: dict[Any, Any], type_oid: int, 
     key = comparable(order, type_oid) if order else None
     if key is None:
         return sorted(tokens)
-    places = {token: key(originals[token]) for token in each(tokens)}
-    return sorted(tokens, key=places.__getitem__)
+    sort_keys = {token: key(originals[token]) for token in each(tokens)}
+    return sorted(tokens, key=sort_keys.__getitem__)
 
 
 def _bounds(ordered: list[Any], rows: dict[Any, float], target: int) -> list[Any]:
@@ -176,7 +176,7 @@ def _bounds(ordered: list[Any], rows: dict[Any, float], target: int) -> list[Any
     if steps < 1:
         return []
     step, bounds = sum(rows.values()) / steps, [ordered[0]]
-    for token, passed in zip(ordered, accumulate(map(rows.__getitem__, ordered)), strict=True):
-        while len(bounds) < steps and passed > step * len(bounds):
+    for token, cumulative in zip(ordered, accumulate(map(rows.__getitem__, ordered)), strict=True):
+        while len(bounds) < steps and cumulative > step * len(bounds):
             bounds.append(token)
     return [*bounds, ordered[-1]]

@@ -37,18 +37,18 @@ def is_renewed(table: Table) -> bool:
     return _options(table).get("autovacuum_enabled", "").lower() not in _OFF
 
 
-def changes_allowed(table: Table, rows: float) -> int:
+def analyze_threshold(table: Table, rows: float) -> int:
     """Return the number of changed rows that triggers a new sample."""
     options = _options(table)
-    least = float(options.get("autovacuum_analyze_threshold", FEW_ROWS))
-    return 1 + int(least + rows * float(options.get("autovacuum_analyze_scale_factor", _CHANGED_SHARE)))
+    base = float(options.get("autovacuum_analyze_threshold", FEW_ROWS))
+    return 1 + int(base + rows * float(options.get("autovacuum_analyze_scale_factor", _CHANGED_SHARE)))
 
 
 def covers(statistics: TableStatistics | None, table: Table) -> bool:
     """Whether statistics describe exactly the table's current storage, columns and indexes."""
     if statistics is None or statistics.fitted(table) is not statistics:
         return False
-    return has_all_columns(statistics, table) and not lacking_indexes(statistics, table)
+    return has_all_columns(statistics, table) and not indexes_without_statistics(statistics, table)
 
 
 def has_all_columns(fitted: TableStatistics, table: Table) -> bool:
@@ -56,7 +56,7 @@ def has_all_columns(fitted: TableStatistics, table: Table) -> bool:
     return len(fitted.columns) == sum(not column.dropped for column in table.columns)
 
 
-def lacking_indexes(statistics: TableStatistics, table: Table) -> list[Index]:
+def indexes_without_statistics(statistics: TableStatistics, table: Table) -> list[Index]:
     """Return the indexes of a table that should have statistics but do not."""
     return [index for index in table.indexes if is_summarized(index) and index.id not in statistics.indexes]
 
@@ -89,9 +89,9 @@ def has_drifted(old: TableStatistics, new: TableStatistics) -> bool:
         return False
     columns = (_columns_differ(old.columns.get(attnum), found) for attnum, found in new.columns.items())
     expressions = (
-        _columns_differ(old.indexes[oid].expressions.get(place), found)
+        _columns_differ(old.indexes[oid].expressions.get(position), found)
         for oid, index in new.indexes.items()
-        for place, found in index.expressions.items()
+        for position, found in index.expressions.items()
     )
     return _indexes_differ(old, new) or any(expressions) or any(columns)
 

@@ -66,11 +66,11 @@ def _estimate(frequencies: Counter[int], population: float) -> float:
     once, twice, thrice = frequencies[1], frequencies[2], frequencies[3]
     if once < 2 or sampled >= population:
         return seen
-    rest = population / sampled - 1
-    at_least = once * (once - 1) / (2 * twice + once / rest)
-    skewed = max(at_least, _unseen_in_tail(once, twice, thrice, rest))
+    unsampled_ratio = population / sampled - 1
+    lower_bound = once * (once - 1) / (2 * twice + once / unsampled_ratio)
+    skewed = max(lower_bound, _unseen_in_tail(once, twice, thrice, unsampled_ratio))
     trust = _TAIL_WEIGHT * twice / (twice + _TRUSTED)
-    return min(population, seen + at_least * math.pow(skewed / at_least, trust))
+    return min(population, seen + lower_bound * math.pow(skewed / lower_bound, trust))
 
 
 def _unseen_in_tail(once: int, twice: int, thrice: int, rest: float) -> float:

@@ -92,7 +92,7 @@ class Examiner:
         membership, further = self._store.membership, self._further()
         helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)
         if not helpers:
-            return await self._examine_here(database_id, table, changed, only)
+            return await self._examine_locally(database_id, table, changed, only)
         order = Order(database_id, table.id, table.version, self._catalog.position, changed, only)
         try:
             return await membership.calls.to_process(helpers[self._unanswered % len(helpers)], EXAMINE, order)
@@ -106,10 +106,10 @@ class Examiner:
         table = None if snapshot is None else snapshot.table_by_id(order.table_id)
         if table is None or table.version != order.version:
             raise ConsensusError("the table has changed since its sample was requested", "40001")
-        work = preemptible(self._examine_here(order.database_id, table, order.changed, order.only))
+        work = preemptible(self._examine_locally(order.database_id, table, order.changed, order.only))
         return await Background(work, self._clock, self._statements)
 
-    async def _examine_here(
+    async def _examine_locally(
         self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...]
     ) -> Finding:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)

@@ -17,6 +17,6 @@ async def landmarks_of(access: ShardClient, table: Table, changed: list[bytes]) 
     """Collect landmarks from the table's shard leaders, and add those in `changed`. Raises DatabaseError."""
     found: list[bytes] = []
     for span in IndexSpace(table, table.indexes[0]).whole():
-        for _, answer in await access.ask_over([span], LandmarksIn(*span)):
-            found += answer.keys
+        for _, response in await access.ask_over([span], LandmarksIn(*span)):
+            found += response.keys
     return found + changed

@@ -39,15 +39,15 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.statistics.analysis import implied_by_columns
 from shardforge.sql.statistics.changes import ChangeCounts, Tally
 from shardforge.sql.statistics.differences import (
-    changes_allowed,
+    analyze_threshold,
     covers,
     has_all_columns,
     has_doubled,
     has_drifted,
     has_grown,
     have_same_parts,
+    indexes_without_statistics,
     is_renewed,
-    lacking_indexes,
 )
 from shardforge.sql.statistics.examination import Examiner
 from shardforge.sql.statistics.landmarks import landmarks_of
@@ -63,7 +63,7 @@ PATIENCE_SECONDS: Final = 10.0
 SAMPLES_APART_SECONDS: Final = 1.0
 DRIFT_SECONDS_MAX: Final = 60.0
 """While values keep changing, the interval between stores of new statistics doubles up to this limit."""
-_FIRST_PAUSE: Final = 0.25
+_FIRST_PAUSE_FACTOR: Final = 0.25
 _STEADY_PAUSE: Final = 50
 """A table that has not doubled is not resampled for this multiple of the time that its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
@@ -73,7 +73,7 @@ _CHECK_FACTOR: Final = 1.3
 The count may differ from the stored statistics by up to this factor.
 """
 _LOAD_ROWS: Final = 10_000
-_SPARE: Final = 1000
+_TALLY_SLACK: Final = 1000
 
 log = logging.getLogger("shardforge.catalog")
 
@@ -176,9 +176,9 @@ class Renewer:
             if (one := tallies.get(number)) is not None
         }
 
-    async def _on_analyzing(self, _sender: int, place: TablePlace) -> list[bytes]:
+    async def _on_analyzing(self, _sender: int, table_ref: TablePlace) -> list[bytes]:
         await self._reports.collect()
-        watch = self._watches.get(place)
+        watch = self._watches.get(table_ref)
         if watch is None:
             return []
         tally = self._changes.of(watch.number)
@@ -190,15 +190,15 @@ class Renewer:
         for change in revision.changes:
             if change.kind == "relation":
                 self._track((change.database_id, change.id))
-        for place in revision.statistics if revision.analyzed and self._reports.sums else ():
-            self._unstored.pop(place, None)
-            self._track(place)
-            if (watch := self._watches.get(place)) is not None:
+        for table_ref in revision.statistics if revision.analyzed and self._reports.sums else ():
+            self._unstored.pop(table_ref, None)
+            self._track(table_ref)
+            if (watch := self._watches.get(table_ref)) is not None:
                 tally = self._changes.of(watch.number)
                 tally.sampled, tally.analyses = watch.offered, tally.analyses + 1
                 watch.sampled, watch.checked = None, True
         if (
-            len(self._changes.tallies) > 2 * len(self._places) + _SPARE
+            len(self._changes.tallies) > 2 * len(self._places) + _TALLY_SLACK
         ):  # tallies of tables that were created and dropped in one transaction
             for number in self._changes.tallies.keys() - self._places.keys():
                 self._changes.forget(number)
@@ -218,7 +218,7 @@ class Renewer:
         if table is None:
             return
         if watch is None:
-            watch = self._watches[place] = _Watch(storage_number(table), self._known(place, table) is None)
+            watch = self._watches[place] = _Watch(storage_number(table), self._latest_statistics(place, table) is None)
             self._places[watch.number] = place
             self._count_colocated(table)
         if self._enabled and self._reports.sums and is_renewed(table):
@@ -241,9 +241,9 @@ class Renewer:
         self.resting.clear()
         self._wanted.set()
 
-    def _table(self, place: TablePlace) -> Table | None:
-        snapshot = self._catalog.snapshot_of(place[0])
-        return None if snapshot is None else snapshot.table_by_id(place[1])
+    def _table(self, table_ref: TablePlace) -> Table | None:
+        snapshot = self._catalog.snapshot_of(table_ref[0])
+        return None if snapshot is None else snapshot.table_by_id(table_ref[1])
 
     def _now(self) -> float:
         return self._clock.monotonic_ns() / 1e9
@@ -289,65 +289,65 @@ class Renewer:
             memory.clear()
 
     async def _track_all(self) -> None:
-        places = list(self._catalog.statistics)
+        table_refs = list(self._catalog.statistics)
         for database in self._catalog.databases():
-            places += [(database.id, table.id) for table in self._catalog.current(database.name).tables()]
-        for place in each(places):
-            self._track(place)
+            table_refs += [(database.id, table.id) for table in self._catalog.current(database.name).tables()]
+        for table_ref in each(table_refs):
+            self._track(table_ref)
 
     async def _round(self) -> None:
-        owed, flushed = 0.0, self._now()
+        pause_seconds, flushed_at = 0.0, self._now()
         for place in sorted(self._candidates, key=self._catalog.statistics.__contains__):
             yield_point()
             began = self._now()
             await self._consider(place)
-            owed += (self._now() - began) * (1.0 if place in self._catalog.statistics else _FIRST_PAUSE)
-            if self._now() - flushed > SAMPLES_APART_SECONDS:
+            pause_seconds += (self._now() - began) * (1.0 if place in self._catalog.statistics else _FIRST_PAUSE_FACTOR)
+            if self._now() - flushed_at > SAMPLES_APART_SECONDS:
                 await self._flush()
-                flushed = self._now()
-            if owed > ROUND_SECONDS:
-                await self._clock.sleep(owed)
-                owed = 0.0
+                flushed_at = self._now()
+            if pause_seconds > ROUND_SECONDS:
+                await self._clock.sleep(pause_seconds)
+                pause_seconds = 0.0
         await self._flush()
 
-    async def _consider(self, place: TablePlace) -> None:
+    async def _consider(self, table_ref: TablePlace) -> None:
         """Sample a candidate now, defer it to a later round, or drop it until its change count triggers the alarm."""
-        table = self._table(place)
+        table = self._table(table_ref)
         if table is None or not is_renewed(table):
-            del self._candidates[place]
+            del self._candidates[table_ref]
             return
-        watch, now = self._watches[place], self._now()
-        tally, known = self._changes.of(watch.number), self._known(place, table)
+        watch, now = self._watches[table_ref], self._now()
+        tally, known = self._changes.of(watch.number), self._latest_statistics(table_ref, table)
         rows = watch.rows if watch.sampled is not None or known is None else known.rows
-        allowed = 1 if known is None else changes_allowed(table, rows)
-        described = covers(known, table) or (watch.sampled is not None and watch.sampled.stored() == table.stored())
-        changed = tally.count - tally.sampled >= allowed
-        due = changed or not described
+        threshold = 1 if known is None else analyze_threshold(table, rows)
+        is_covered = covers(known, table) or (watch.sampled is not None and watch.sampled.stored() == table.stored())
+        changed = tally.count - tally.sampled >= threshold
+        due = changed or not is_covered
         if not due and watch.checked:
-            del self._candidates[place]
-            tally.alarm, watch.due_since = tally.sampled + allowed, None
+            del self._candidates[table_ref]
+            tally.alarm, watch.due_since = tally.sampled + threshold, None
             return
         tally.alarm = INFINITY
         # The backoff after routine changes does not apply to a new index or a bulk load.
-        eager = not watch.failures and (not described or tally.count - tally.sampled > max(rows, _LOAD_ROWS))
+        eager = not watch.failures and (not is_covered or tally.count - tally.sampled > max(rows, _LOAD_ROWS))
         if now < (watch.sampled_at + SAMPLES_APART_SECONDS if eager and not watch.churns else watch.not_before):
             return
         fitted = None if known is None or changed or not watch.checked else known.fitted(table)
-        kept = fitted if fitted is not None and has_all_columns(fitted, table) else None
-        if due and self._is_busy(watch, table, tally, rows, now, anywhere=kept is not None):
+        reusable = fitted if fitted is not None and has_all_columns(fitted, table) else None
+        if due and self._is_busy(watch, table, tally, rows, now, anywhere=reusable is not None):
             return
         try:
-            if kept is not None:
-                await self._complete(place, table, watch, kept)
-            elif due or await self._has_other_rows(place, table, rows):
-                await self._renew(place, table, watch)
+            if reusable is not None:
+                await self._complete(table_ref, table, watch, reusable)
+            elif due or await self._row_count_differs(table_ref, table, rows):
+                await self._renew(table_ref, table, watch)
             watch.checked, watch.failures = True, 0
         except Exception as error:  # noqa: BLE001 - one failing table must not stop the others
             self._failed(table, watch, error)
 
-    def _known(self, place: TablePlace, table: Table) -> TableStatistics | None:
+    def _latest_statistics(self, table_ref: TablePlace, table: Table) -> TableStatistics | None:
         """Return the newest statistics for a table's storage, whether or not they are stored yet."""
-        found = self._unstored.get(place) or self._catalog.statistics.get(place)
+        found = self._unstored.get(table_ref) or self._catalog.statistics.get(table_ref)
         return found if found is not None and found.storage_id == table.storage_id else None
 
     def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float, *, anywhere: bool) -> bool:
@@ -377,19 +377,19 @@ class Renewer:
 
     # ---- samples ---------------------------------------------------------------------------------
 
-    async def _has_other_rows(self, place: TablePlace, table: Table, rows: float) -> bool:
+    async def _row_count_differs(self, table_ref: TablePlace, table: Table, rows: float) -> bool:
         """Whether a rough row count contradicts the statistics."""
-        found = await self._examiner.examine(place[0], table, None)
+        found = await self._examiner.examine(table_ref[0], table, None)
         return has_grown(rows * _CHECK_FACTOR, found.rows) or has_grown(found.rows * _CHECK_FACTOR, rows)
 
-    async def _complete(self, place: TablePlace, table: Table, watch: _Watch, kept: TableStatistics) -> None:
+    async def _complete(self, table_ref: TablePlace, table: Table, watch: _Watch, kept: TableStatistics) -> None:
         """Add new indexes to statistics whose column data is still valid. Only some kinds of indexes need a sample."""
-        known, tally = self._known(place, table), self._changes.of(watch.number)
-        implied = {index.id: implied_by_columns(kept, index) for index in lacking_indexes(kept, table)}
+        known, tally = self._latest_statistics(table_ref, table), self._changes.of(watch.number)
+        implied = {index.id: implied_by_columns(kept, index) for index in indexes_without_statistics(kept, table)}
         indexes = kept.indexes | {oid: found for oid, found in implied.items() if found is not None}
-        if wanted := tuple(oid for oid in implied if oid not in indexes):
-            _, sampled = await self._examiner.examine(place[0], table, tally.landmarks, wanted)
-            if self._watches.get(place) is not watch or self._known(place, table) is not known:
+        if missing_oids := tuple(oid for oid in implied if oid not in indexes):
+            _, sampled = await self._examiner.examine(table_ref[0], table, tally.landmarks, missing_oids)
+            if self._watches.get(table_ref) is not watch or self._latest_statistics(table_ref, table) is not known:
                 return  # the storage was replaced meanwhile, or an ANALYZE finished first
             if sampled is not None:
                 indexes.update(sampled.indexes)
@@ -397,36 +397,36 @@ class Renewer:
         if watch.sampled is None:
             watch.rows = kept.rows
         watch.sampled, watch.due_since = table, None
-        self._unstored[place] = replace(kept, indexes=indexes)
+        self._unstored[table_ref] = replace(kept, indexes=indexes)
         self._urgent |= bool(implied) and has_grown(0.0, kept.rows)
 
-    async def _renew(self, place: TablePlace, table: Table, watch: _Watch) -> None:
-        tally, began, before = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(place)
+    async def _renew(self, table_ref: TablePlace, table: Table, watch: _Watch) -> None:
+        tally, began, stored = self._changes.of(watch.number), self._now(), self._catalog.statistics.get(table_ref)
         count, analyses = tally.count, tally.analyses
-        rows, found = await self._examiner.examine(place[0], table, tally.landmarks)
-        snapshot = self._catalog.snapshot_of(place[0])
+        rows, found = await self._examiner.examine(table_ref[0], table, tally.landmarks)
+        snapshot = self._catalog.snapshot_of(table_ref[0])
         if snapshot is None:
             return
         old = snapshot.statistics_of(table)
-        if self._watches.get(place) is not watch or tally.analyses != analyses:
+        if self._watches.get(table_ref) is not watch or tally.analyses != analyses:
             return  # the storage was replaced meanwhile, or an ANALYZE finished first
-        many = count - tally.sampled > max(rows, _LOAD_ROWS)
-        watch.churns = many and not has_grown(0.0 if old is None else old.rows, rows)
+        many_changes = count - tally.sampled > max(rows, _LOAD_ROWS)
+        watch.churns = many_changes and not has_grown(0.0 if old is None else old.rows, rows)
         watch.sampled, watch.rows, watch.due_since, tally.sampled = table, rows, None, count
         watch.sampled_at = self._now()
         watch.not_before = watch.sampled_at + SAMPLES_APART_SECONDS
         if found is None:
-            if self._unstored.get(place) is not None:
-                del self._unstored[place]
+            if self._unstored.get(table_ref) is not None:
+                del self._unstored[table_ref]
             return
         tally.autoanalyses, tally.autoanalyzed_us = tally.autoanalyses + 1, self._clock.wall_us()
-        doubled, complete = has_doubled(0.0 if old is None else old.rows, found.rows), have_same_parts(before, found)
+        doubled, complete = has_doubled(0.0 if old is None else old.rows, found.rows), have_same_parts(stored, found)
         if old is None or not complete or has_drifted(old, found):
-            analyzed_us = 0 if before is None else before.analyzed_us
-            self._unstored[place] = replace(found, analyzed_us=analyzed_us, autoanalyzed_us=tally.autoanalyzed_us)
+            analyzed_us = 0 if stored is None else stored.analyzed_us
+            self._unstored[table_ref] = replace(found, analyzed_us=analyzed_us, autoanalyzed_us=tally.autoanalyzed_us)
             self._urgent |= doubled or (not complete and has_grown(0.0, found.rows))
         else:
-            self._unstored.pop(place, None)
+            self._unstored.pop(table_ref, None)
         if complete and not doubled:
             watch.not_before += min(_PAUSE_SECONDS_MAX, (self._now() - began) * _STEADY_PAUSE * len(self._candidates))
 
@@ -448,22 +448,22 @@ class Renewer:
         except DatabaseError as error:
             log.debug("could not store statistics, will retry: %s", error)
             return
-        for place in written:
-            self._unstored.pop(place, None)
-            self._track(place)  # DDL may have run during the commit
+        for table_ref in written:
+            self._unstored.pop(table_ref, None)
+            self._track(table_ref)  # DDL may have run during the commit
 
     async def _write(self, transaction: Transaction) -> Renewals:
         """Write the new statistics. Skip a table if a running ANALYZE has locked its statistics row."""
-        places = sorted(self._unstored)
-        locks = await transaction.lock(list(map(statistics_key, places)), LockStrength.UPDATE, WaitPolicy.SKIP)
+        table_refs = sorted(self._unstored)
+        locks = await transaction.lock(list(map(statistics_key, table_refs)), LockStrength.UPDATE, WaitPolicy.SKIP)
         await self._catalog.catch_up()  # drops from `_unstored` any table that another process has just analyzed
         written: dict[TablePlace, TableStatistics | None] = {}
-        for place, lock in zip(places, locks, strict=True):
+        for table_ref, lock in zip(table_refs, locks, strict=True):
             yield_point()
-            if lock.granted and place in self._unstored:
-                found = written[place] = self._unstored[place]
+            if lock.granted and table_ref in self._unstored:
+                found = written[table_ref] = self._unstored[table_ref]
                 if found is None:
                     transaction.delete(lock.key)
                 else:
-                    transaction.put(lock.key, encode_statistics(place, found))
+                    transaction.put(lock.key, encode_statistics(table_ref, found))
         return written

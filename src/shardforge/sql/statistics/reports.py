@@ -41,7 +41,7 @@ class Reports:
         self._membership = membership
         self._clock = clock
         self._made = 0
-        self._heard: dict[int, int] = {}
+        self._last_received: dict[int, int] = {}
         """The number of the last report from each process, used to ignore duplicates."""
         membership.calls.answer(REPORT, self._on_report)
         membership.calls.answer(COLLECT, self._on_collect)
@@ -74,8 +74,8 @@ class Reports:
             self._counts.add(number, count, landmarks)
 
     async def _on_report(self, sender: int, report: Report) -> None:
-        if report.number > self._heard.get(sender, 0):
-            self._heard[sender] = report.number
+        if report.number > self._last_received.get(sender, 0):
+            self._last_received[sender] = report.number
             self._add(report)
 
     async def _on_collect(self, _sender: int, _nothing: None) -> Report:

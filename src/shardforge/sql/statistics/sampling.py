@@ -32,7 +32,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Transaction
 
 SAMPLE_ROWS: Final = 12_000
-_WHOLE_FACTOR: Final = 2.5
+_FULL_SCAN_FACTOR: Final = 2.5
 """A table up to this multiple of the sample size is read in full, and its row count is exact."""
 _VALUES_MAX: Final = 400_000
 """The maximum number of values in a sample, which reduces the rows sampled from a table with many columns."""
@@ -41,7 +41,7 @@ _BYTES_MAX: Final = 16 << 20
 _BLOCK: Final = 32
 """The maximum rows per block. The mean is about three quarters of this."""
 _WIDTH_MIN: Final = 8
-_SPANS_AT_ONCE: Final = 32
+_SPANS_PER_READ: Final = 32
 _RARE: Final = 8
 """A colocated table is resampled with four times as many stretches if it yields under 1/_RARE of the desired rows."""
 
@@ -89,16 +89,16 @@ class Sampler:
         self._owns = self._space.owner()
         self._random = Random(table.id)
         self._wanted = min(rows, _VALUES_MAX // len(table.layouts[-1]))
-        self._whole_max = _WHOLE_FACTOR * rows
-        self._block = _BLOCK
+        self._full_scan_max = _FULL_SCAN_FACTOR * rows
+        self._block_size = _BLOCK
 
     async def take(self, landmarks: Callable[[], Awaitable[list[bytes]]] | None = None) -> Sample:
         """Take the sample. `landmarks` returns keys spread evenly among the rows, which show where rows are dense."""
         spans = self._space.whole()
-        whole = await self._whole_spans(spans)
-        if whole is not None:
-            return whole
-        width = max(_WIDTH_MIN, self._wanted * 2 // (3 * self._block))
+        scanned = await self._scan_spans(spans)
+        if scanned is not None:
+            return scanned
+        width = max(_WIDTH_MIN, self._wanted * 2 // (3 * self._block_size))
         ends = await self._ends(spans)
         if len(spans) == 1 and landmarks is not None:
             start, end = spans[0]
@@ -108,13 +108,13 @@ class Sampler:
         if self._owns is not None and _RARE * sum(len(block.rows) for block in blocks) < self._wanted:
             blocks = await self._bisected(spans, 4 * width)
         rows = sum(block.weight * len(block.rows) for block in blocks)
-        kept = len(blocks) * self._wanted // max(1, sum(len(block.rows) for block in blocks))
-        chosen = _thinned([block.weight for block in blocks], max(_WIDTH_MIN, kept), self._random)
+        block_limit = len(blocks) * self._wanted // max(1, sum(len(block.rows) for block in blocks))
+        chosen = _subsample([block.weight for block in blocks], max(_WIDTH_MIN, block_limit), self._random)
         return Sample([blocks[at]._replace(weight=weight) for at, weight in chosen], float(round(rows)), False, ends)
 
     # ---- reading whole spans ---------------------------------------------------------------------
 
-    async def _whole_spans(self, spans: list[Bounds]) -> Sample | None:
+    async def _scan_spans(self, spans: list[Bounds]) -> Sample | None:
         """Sample by reading all spans, or some buckets of a hash-sharded table.
 
         Returns None if the first span is too large to read in full.
@@ -129,23 +129,23 @@ class Sampler:
                     rows += self._own(chunk)
                     seen += len(chunk)
                     size += sum([len(value) for _, value in chunk])
-                    if done == 1 and (seen > self._whole_max or size > 2 * _BYTES_MAX):
-                        self._suit(size // seen)
+                    if done == 1 and (seen > self._full_scan_max or size > 2 * _BYTES_MAX):
+                        self._fit_row_size(size // seen)
                         return None
                     yield_point()
-            if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > self._whole_max * done):
+            if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > self._full_scan_max * done):
                 break
         total = float(round(len(rows) * len(spans) / done))
-        self._suit(size // max(1, seen))
+        self._fit_row_size(size // max(1, seen))
         if len(rows) <= self._wanted:
             return Sample([Block(rows, total / len(rows))] if rows else [], total, True)
         chosen = self._random.sample(rows, self._wanted)
         return Sample([Block(chosen, total / len(chosen))], total, True, (rows[0], rows[-1]))
 
-    def _suit(self, row_bytes: int) -> None:
+    def _fit_row_size(self, row_bytes: int) -> None:
         """Reduce the sample size and the block size if rows are large."""
         self._wanted = max(_WIDTH_MIN, min(self._wanted, _BYTES_MAX // max(1, row_bytes)))
-        self._block = max(2, min(_BLOCK, self._wanted // 128))
+        self._block_size = max(2, min(_BLOCK, self._wanted // 128))
 
     def _own(self, pairs: Sequence[Pair]) -> list[bytes]:
         owns = self._owns
@@ -162,7 +162,7 @@ class Sampler:
 
         About `width` stretches are divided at each level.
         """
-        heads = await self._read(spans, self._block + 1)
+        heads = await self._read(spans, self._block_size + 1)
         level: list[_Stretch] = []
         following: Pair | None = None
         for (start, end), head in zip(reversed(spans), reversed(heads), strict=True):
@@ -172,9 +172,9 @@ class Sampler:
         level.reverse()
         small: list[_Stretch] = []
         while level:
-            small += [stretch for stretch in level if len(stretch.head) <= self._block]
-            large = [stretch for stretch in level if len(stretch.head) > self._block]
-            chosen = _thinned([stretch.weight for stretch in large], width, self._random)
+            small += [stretch for stretch in level if len(stretch.head) <= self._block_size]
+            large = [stretch for stretch in level if len(stretch.head) > self._block_size]
+            chosen = _subsample([stretch.weight for stretch in large], width, self._random)
             level = await self._halves([large[at]._replace(weight=weight) for at, weight in chosen])
         small.sort(key=lambda stretch: stretch.start)
         return [block for block in map(self._block_of, each(small)) if block.rows]
@@ -189,12 +189,12 @@ class Sampler:
         plans: list[tuple[_Stretch, bool, Bounds]] = []
         for stretch, [(last, _)] in zip(stretches, lasts, strict=True):
             first, end = stretch.head[0][0], prefix_end(last)
-            own = self._own_part(first, last)
-            if own is None:
+            table_span = self._table_span(first, last)
+            if table_span is None:
                 plans.append((stretch, True, (_middle(first, last), end)))
-            elif own[0] < end and first < own[1]:
-                plans.append((stretch, False, (max(first, own[0]), min(end, own[1]))))
-        heads = await self._read([span for _, _, span in plans], self._block + 1)
+            elif table_span[0] < end and first < table_span[1]:
+                plans.append((stretch, False, (max(first, table_span[0]), min(end, table_span[1]))))
+        heads = await self._read([span for _, _, span in plans], self._block_size + 1)
         halves: list[_Stretch] = []
         for (stretch, divided, (_, end)), head in zip(plans, heads, strict=True):
             if divided:
@@ -205,7 +205,7 @@ class Sampler:
                 halves.append(_Stretch(head[0][0], end, stretch.weight, head, stretch.following))
         return halves
 
-    def _own_part(self, first: bytes, last: bytes) -> Bounds | None:
+    def _table_span(self, first: bytes, last: bytes) -> Bounds | None:
         """Narrow keys that share one shard key to the colocated table's span. Returns None if that does not apply."""
         owns, place = self._owns, self._space.place()
         if owns is None or place is None:
@@ -215,25 +215,25 @@ class Sampler:
             return None
         return own, prefix_end(own)
 
-    async def _read(self, spans: Sequence[Bounds], most: int, *, reverse: bool = False) -> list[list[Pair]]:
-        """Read the first `most` rows of each span, or the last ones if `reverse`."""
+    async def _read(self, spans: Sequence[Bounds], limit: int, *, reverse: bool = False) -> list[list[Pair]]:
+        """Read the first `limit` rows of each span, or the last ones if `reverse`."""
         found: list[list[Pair]] = [[] for _ in spans]
-        left = deque(enumerate(spans))
-        while left:
-            some = [left.popleft() for _ in range(min(len(left), _SPANS_AT_ONCE))]
-            heads = await self._transaction.spans_many([span for _, span in some], most, reverse=reverse)
-            for (at, _), head in zip(some, heads, strict=True):
-                found[at] += head.pairs[: most - len(found[at])]
-                if head.rest is not None and len(found[at]) < most:  # large rows cut the response short
-                    left.append((at, head.rest))
+        pending = deque(enumerate(spans))
+        while pending:
+            batch = [pending.popleft() for _ in range(min(len(pending), _SPANS_PER_READ))]
+            heads = await self._transaction.spans_many([span for _, span in batch], limit, reverse=reverse)
+            for (at, _), head in zip(batch, heads, strict=True):
+                found[at] += head.pairs[: limit - len(found[at])]
+                if head.rest is not None and len(found[at]) < limit:  # large rows cut the response short
+                    pending.append((at, head.rest))
             yield_point()
         return found
 
 
 def _own_prefix(common: bytes, number: int, index: int, owns: Callable[[bytes], bool]) -> bytes | None:
     """Return the prefix of a colocated table's keys, if `common` starts with a complete shard key."""
-    place = number.to_bytes(4) + index.to_bytes(4)
-    return next(filter(owns, (common[:length] + place for length in range(4, len(common) + 1))), None)
+    index_tag = number.to_bytes(4) + index.to_bytes(4)
+    return next(filter(owns, (common[:length] + index_tag for length in range(4, len(common) + 1))), None)
 
 
 def _common_length(first: bytes, last: bytes) -> int:
@@ -249,22 +249,22 @@ def _middle(first: bytes, last: bytes) -> bytes:
     return middle if not middle.startswith(first) and middle <= last else last[: at + 1]
 
 
-def _thinned(weights: Sequence[float], most: int, random: Random) -> Iterator[tuple[int, float]]:
-    """Choose about `most` evenly spread items to represent all, and yield their positions and new weights.
+def _subsample(weights: Sequence[float], limit: int, random: Random) -> Iterator[tuple[int, float]]:
+    """Choose about `limit` evenly spread items to represent all, and yield their positions and new weights.
 
     The choice is random within each step, because a fixed stride would always take the same half of each stretch.
     """
-    if len(weights) <= most:
+    if len(weights) <= limit:
         yield from enumerate(weights)
         return
-    step = sum(weights) / most
-    passed, steps, point = 0.0, 0, random.random() * step
+    step = sum(weights) / limit
+    cumulative, steps, point = 0.0, 0, random.random() * step
     for at, weight in enumerate(weights):
         if weight >= step:
             yield at, weight
             continue
-        passed, before = passed + weight, steps
-        while point < passed:
+        cumulative, before = cumulative + weight, steps
+        while point < cumulative:
             steps += 1
             point = (steps + random.random()) * step
         if steps > before:

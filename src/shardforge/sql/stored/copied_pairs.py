@@ -47,7 +47,7 @@ class _Index(NamedTuple):
     """None if rows are copied unchanged."""
 
 
-_PLACE_AT: Final = {b"r": 1, b"h": 3}
+_PLACE_OFFSETS: Final = {b"r": 1, b"h": 3}
 """The offset of the place, by the key's first letter. In a colocated key it must be searched for."""
 _MARKED_NULL: Final = 1
 _NUMERIC_CLASSES: Final = range(1, 7)
@@ -59,12 +59,12 @@ def _place(table: int, index: int) -> bytes:
 
 def _rows(old: Table, new: Table, numbers: OidMap, regs: RegMap) -> _Conversion | None:
     """Build a function that renumbers the oids in a stored row. Returns None if the table's rows contain none."""
-    layout, named = old.layouts[-1], regs.columns.get(old.id, ())
+    layout, reg_columns = old.layouts[-1], regs.columns.get(old.id, ())
     has_roles = (old.schema_id, old.name) == (PG_TOAST, METADATA)
-    if not named and not (numbers.changes_any and (has_roles or any(oid in RECORD_OIDS for _, oid in layout))):
+    if not reg_columns and not (numbers.changes_any and (has_roles or any(oid in RECORD_OIDS for _, oid in layout))):
         return None
     codec, objects = RowCodec(old.layouts, missing_values(old)), OidMap(regs.oids)
-    changed = changed_indexes(new, named)
+    changed = changed_indexes(new, reg_columns)
     row_key = _key_maker(new, new.indexes[0]) if changed and changed[0].primary else None
     entry_keys = [_key_maker(new, index) for index in changed if not index.primary]
 
@@ -78,7 +78,7 @@ def _rows(old: Table, new: Table, numbers: OidMap, regs: RegMap) -> _Conversion 
 
     def row(key: bytes, data: bytes) -> list[tuple[bytes, bytes]]:
         values = [
-            changed_records(mapped(value, oid, objects) if column in named else value, oid, record)
+            changed_records(mapped(value, oid, objects) if column in reg_columns else value, oid, record)
             for value, (column, oid) in zip(codec.decode(data), layout, strict=True)
         ]
         key = key if row_key is None else row_key(values)
@@ -145,60 +145,60 @@ class Keys:
 
     def __call__(self, pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Convert pairs, which should be roughly in key order. Pairs of other tables are dropped."""
-        found: list[tuple[bytes, bytes]] = []
+        converted: list[tuple[bytes, bytes]] = []
         indexes = self._wanted
         # Most keys have the same prefix, up to the end of the place, as the previous key, so the last old and new
         # prefixes are cached. The same holds for the row keys stored in index entries.
-        old = new = old_row = new_row = b""
+        old_prefix = new_prefix = old_row = new_row = b""
         index: _Index | None = None
         for key, value in pairs:
-            if old and key.startswith(old):
+            if old_prefix and key.startswith(old_prefix):
                 if index is None:
                     continue
-                changed = new + key[len(old) :]
+                new_key = new_prefix + key[len(old_prefix) :]
             else:
-                old, at = b"", _PLACE_AT.get(key[:1], -1)
+                old_prefix, at = b"", _PLACE_OFFSETS.get(key[:1], -1)
                 if at > 0:
-                    old = key[: at + 8] if len(key) >= at + 8 else b""
+                    old_prefix = key[: at + 8] if len(key) >= at + 8 else b""
                 elif key[:1] == b"g":
-                    at = self._at(key, self._shard_keys)
+                    at = self._place_offset(key, self._shard_keys)
                 index = indexes.get(key[at : at + 8]) if at > 0 else None
                 if index is None:
                     continue
-                new = key[:at] + index.place
-                changed = new + key[at + 8 :]
+                new_prefix = key[:at] + index.place
+                new_key = new_prefix + key[at + 8 :]
             if index.shard_key is None:
                 if index.row is None:
-                    found.append((changed, value))
+                    converted.append((new_key, value))
                 else:
-                    found += index.row(changed, value)
+                    converted += index.row(new_key, value)
                 continue
             if not (old_row and value.startswith(old_row)):
-                old_row, new_row = self._heads(value, index.shard_key)
-            found.append((changed, new_row + value[len(old_row) :]))
-        return found
+                old_row, new_row = self._row_prefixes(value, index.shard_key)
+            converted.append((new_key, new_row + value[len(old_row) :]))
+        return converted
 
     def key(self, old: bytes) -> bytes | None:
         """The new key of one pair, or None if it belongs to another table."""
-        at = self._at(old, self._shard_keys) if old[:1] == b"g" else _PLACE_AT.get(old[:1], -1)
+        at = self._place_offset(old, self._shard_keys) if old[:1] == b"g" else _PLACE_OFFSETS.get(old[:1], -1)
         index = self._wanted.get(old[at : at + 8]) if at > 0 else None
         return None if index is None else old[:at] + index.place + old[at + 8 :]
 
-    def _heads(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:
+    def _row_prefixes(self, key: bytes, shard_key: Sequence[int]) -> tuple[bytes, bytes]:
         """The old and the new prefix of a row's key, up to the end of its place."""
-        at = _PLACE_AT.get(key[:1]) or self._at(key, (shard_key,))
+        at = _PLACE_OFFSETS.get(key[:1]) or self._place_offset(key, (shard_key,))
         return key[: at + 8], key[:at] + self._indexes[key[at : at + 8]].place
 
-    def _at(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
+    def _place_offset(self, key: bytes, shard_keys: Iterable[Sequence[int]]) -> int:
         """The offset of the place in a key whose shard key has one of these type lists, or -1 for other keys."""
         for oids in shard_keys:
-            for at in _behind(key, 3, oids):
+            for at in _shard_key_ends(key, 3, oids):
                 if key[at : at + 8] in self._indexes:
                     return at
         return -1
 
 
-def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
+def _shard_key_ends(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
     """The offsets at which a shard key of these types, starting at `at`, may end.
 
     There is more than one only if it has a numeric, because numerics have two encodings.
@@ -208,15 +208,15 @@ def _behind(key: bytes, at: int, oids: Sequence[int]) -> Iterable[int]:
     if len(key) <= at:
         return ()
     if key[at] == _MARKED_NULL:
-        return _behind(key, at + 1, oids[1:])
+        return _shard_key_ends(key, at + 1, oids[1:])
     kind = kind_of(oids[0])
     if kind not in ("numeric", "jsonb", ""):  # the types allowed in new shard keys
         end = shard_key_skipper(oids[0])(key, at)
-        return () if end < 0 else _behind(key, end, oids[1:])
+        return () if end < 0 else _shard_key_ends(key, end, oids[1:])
     ends = [at + 9]
     if kind == "numeric" and key[at + 1] in _NUMERIC_CLASSES:  # a non-integer, or a very low integer
         ends.insert(0, _end_of_numeric(key, at + 1))
-    return [end for first in ends for end in _behind(key, first, oids[1:])]
+    return [end for first in ends for end in _shard_key_ends(key, first, oids[1:])]
 
 
 def _end_of_numeric(key: bytes, at: int) -> int:

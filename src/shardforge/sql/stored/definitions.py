@@ -23,7 +23,7 @@ from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
 
-_COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
+_STATISTICS_KINDS: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
 KEY_ACTIONS: Final = {"a": "NO ACTION", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 """The SQL for each action of a foreign key."""
 
@@ -140,8 +140,8 @@ class Definitions:
         for part in table.partitioning.columns:
             text = self.index_column(table, IndexColumn(part.column_id, part.expression, part.type_oid))
             text += f" COLLATE {self.collation(part.collation)}" if part.collation else ""
-            if (own := self._snapshot.objects.get(part.own_class)) is not None:
-                text += f" {object_name(self._snapshot, own, self._search_path)}"
+            if (user_class := self._snapshot.objects.get(part.own_class)) is not None:
+                text += f" {object_name(self._snapshot, user_class, self._search_path)}"
             columns.append(text + (f" {quote_identifier(part.operator_class)}" if part.operator_class else ""))
         word = {"l": "LIST", "r": "RANGE", "h": "HASH"}[table.partitioning.strategy]
         return f"{word} ({', '.join(columns)})"
@@ -157,15 +157,15 @@ class Definitions:
             return None
         parts = [IndexColumn(column) for column in found.columns]
         parts += [IndexColumn(0, text) for text in found.expressions]
-        counted = ", ".join(self.index_column(table, part, pretty=True) for part in parts)
+        on_list = ", ".join(self.index_column(table, part, pretty=True) for part in parts)
         expressions = [self.expression(table, text) for text in found.expressions]
         schema = self._snapshot.schema_by_id(found.schema_id)
         name = quote_qualified(None if schema is None else schema.name, found.name)
-        kinds = [word for letter, word in _COUNTED.items() if letter in found.kinds]
-        some = f" ({', '.join(kinds)})" if 0 < len(kinds) < len(_COUNTED) else ""
+        kinds = [word for letter, word in _STATISTICS_KINDS.items() if letter in found.kinds]
+        kinds_clause = f" ({', '.join(kinds)})" if 0 < len(kinds) < len(_STATISTICS_KINDS) else ""
         return (
-            f"CREATE STATISTICS {name}{some} ON {counted} FROM {self._reader.relation_name(table)}",
-            counted,
+            f"CREATE STATISTICS {name}{kinds_clause} ON {on_list} FROM {self._reader.relation_name(table)}",
+            on_list,
             expressions,
         )
 

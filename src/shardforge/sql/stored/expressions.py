@@ -47,20 +47,20 @@ from shardforge.sql.types.registry import is_row_type
 class NewExpression:
     """An expression that is being bound for the first time. Binding its `node` records what its names resolve to."""
 
-    def __init__(self, node: Node, place: ExpressionContext, *, is_spelled: bool = False) -> None:
-        """An untyped literal or ROW takes the type of `place`.
+    def __init__(self, node: Node, context: ExpressionContext, *, is_spelled: bool = False) -> None:
+        """An untyped literal or ROW takes the type of `context`.
 
         `is_spelled` means that `node` was parsed from the legacy format of release 0.6.0, which embeds oids in the
         text.
         """
-        self._place = place
+        self._place = context
         self.definition = NewDefinition()
         self.definition.is_expression = True
         self.definition.is_spelled = self.definition.has_all_casts = is_spelled
         self._written = self.node = marked(_mapped(node, lambda _: None), self.definition)
         self._result = 0
-        if place.type and (is_untyped(node) or ("RowExpr" in node and is_row_type(place.type))):
-            self.assign(place.type)
+        if context.type and (is_untyped(node) or ("RowExpr" in node and is_row_type(context.type))):
+            self.assign(context.type)
 
     def assign(self, type_oid: int) -> None:
         """Coerce the value to a type, with a cast that is not printed."""
@@ -76,15 +76,15 @@ class NewExpression:
         recorded, table = self.definition.bindings(), self._place.table
         own = 0 if table is None else table.type_oid
         rows = tuple(row for row in recorded.rows if table is None or row.oid != table.id or _has_fields(bound, own))
-        has_own = any(map(_is_whole, walk.nodes(bound)))
+        has_whole_row_ref = any(map(_is_whole_row, walk.nodes(bound)))
 
-        def kept(name: Binding) -> Binding:
+        def stored_binding(name: Binding) -> Binding:
             is_part = name.sort is Sort.CONSTANT and name.oid and name.oid not in self.definition.used_objects
-            types = tuple(OWN_ROW if has_own and oid == own else oid for oid in name.types)
+            types = tuple(OWN_ROW if has_whole_row_ref and oid == own else oid for oid in name.types)
             written = labels.get(name.written, name.written) if name.sort is Sort.FUNCTION else name.written
             return replace(name, written=written, types=types, value=PART if is_part else name.value)
 
-        names = (*map(kept, recorded.names), *self._implied(catalog, recorded, rows))
+        names = (*map(stored_binding, recorded.names), *self._implied(catalog, recorded, rows))
         text = deparse_expression(_Normalizer(self._place, recorded, labels).of(self._written))
         return packed(StoredExpression(text, Bindings(names, rows), self.definition.is_spelled))
 
@@ -92,8 +92,8 @@ class NewExpression:
         """Yield the implicit dependencies: the result type, the functions of user-defined operators, and row types."""
         if self._result:
             yield Binding(Sort.TYPE, (), oid=self._result)
-        own = (name for name in recorded.names if name.sort is Sort.OPERATOR and name.oid >= FIRST_USER_OID)
-        for number, name in enumerate(own):
+        user_operators = (name for name in recorded.names if name.sort is Sort.OPERATOR and name.oid >= FIRST_USER_OID)
+        for number, name in enumerate(user_operators):
             operator = operator_by_oid(catalog, name.written[-1], name.oid)
             assert operator is not None, "it was just bound"
             yield Binding(Sort.FUNCTION, (), details=(str(number),), oid=operator.oprcode)
@@ -102,7 +102,7 @@ class NewExpression:
             yield Binding(Sort.TYPE, (), details=(str(number),), oid=type_oid)
 
 
-def _is_whole(part: object) -> bool:
+def _is_whole_row(part: object) -> bool:
     return isinstance(part, tree.RowExpr) and part.whole
 
 
@@ -113,8 +113,8 @@ def _has_fields(bound: tree.Expression, row_type: int) -> bool:
     """
     for part in walk.nodes(bound):
         row = part.arg if isinstance(part, tree.FieldSelect) else part
-        is_made = row is not part or isinstance(part, tree.RowExpr | tree.Const)
-        if is_made and row.type & ~1 == row_type and not _is_whole(row):
+        builds_or_selects = row is not part or isinstance(part, tree.RowExpr | tree.Const)
+        if builds_or_selects and row.type & ~1 == row_type and not _is_whole_row(row):
             return True
     return False
 
@@ -153,10 +153,10 @@ class _Normalizer:
     """Normalizes references to the current row to one spelling: `a` and `pg_row.*`, or `new.a` and `new.*`."""
 
     def __init__(
-        self, place: ExpressionContext, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]
+        self, context: ExpressionContext, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]
     ) -> None:
-        self._of_trigger = place.of_trigger
-        self._columns = [] if place.table is None else [column.name for column in fields_of(place.table)]
+        self._of_trigger = context.of_trigger
+        self._columns = [] if context.table is None else [column.name for column in fields_of(context.table)]
         self._functions = {name.written for name in recorded.names if name.sort is Sort.FUNCTION}
         self._labels = labels
 
@@ -174,7 +174,7 @@ class _Normalizer:
     def _is_column(self, name: str) -> bool:
         return name in self._columns or name in SYSTEM_COLUMNS
 
-    def _selected(self, row: str, name: str) -> Node:
+    def _select_field(self, row: str, name: str) -> Node:
         if not self._is_column(name):
             return {"FuncCall": {**_call((name,)), "args": [all_of(row)]}}
         return reference(row, name) if self._of_trigger else reference(name)
@@ -185,9 +185,9 @@ class _Normalizer:
         match node:
             case {"ColumnRef": {"fields": fields}}:
                 words = _words(fields)
-                return self._selected(words[-2] if self._of_trigger else STORED_ROW, words[-1])
+                return self._select_field(words[-2] if self._of_trigger else STORED_ROW, words[-1])
             case {"A_Indirection": {"arg": arg, "indirection": [{"String": {"sval": name}}, *rest]}} if self._row(arg):
-                value = self._selected(self._row(arg), name)
+                value = self._select_field(self._row(arg), name)
                 return {"A_Indirection": {"arg": value, "indirection": self.of(rest)}} if rest else value
             case {"ResTarget": {"val": {"ColumnRef": {"fields": fields}}} as target} if "name" not in target:
                 value = self.of(target["val"])  # XML takes an element's name from the reference
@@ -210,7 +210,7 @@ class _Normalizer:
         if name in self._labels:
             return {"FuncCall": {**self.of(call), **_call(self._labels[name])}}
         is_column = len(args) == 1 and name not in self._functions and len(name) == 1 and self._is_column(name[0])
-        return self._selected(row, name[0]) if is_column and (row := self._row(args[0])) else None
+        return self._select_field(row, name[0]) if is_column and (row := self._row(args[0])) else None
 
     def _fields(self, item: Node) -> list[Node]:
         """Normalize an item of a ROW. A star expands to the current columns.
@@ -223,7 +223,7 @@ class _Normalizer:
         if not row:
             return [self.of(item)]
         if is_star or "A_Star" in item["ColumnRef"]["fields"][-1]:
-            return [self._selected(row, name) for name in self._columns]
+            return [self._select_field(row, name) for name in self._columns]
         return [{"CoalesceExpr": {"args": [all_of(row)]}}]
 
 
@@ -278,24 +278,24 @@ def with_row_expanded(node: Node, table: Table) -> Node:
 # ---- binding -------------------------------------------------------------------------------------
 
 
-def bind_at(place: ExpressionContext, expression: str | Node, env: BindEnvironment) -> tree.Expression:
+def bind_at(context: ExpressionContext, expression: str | Node, env: BindEnvironment) -> tree.Expression:
     """Bind an expression in its context, with an assignment cast to the context's type."""
-    if place.table is None and place.type:
-        return bind_default(expression, Column(0, "", place.type), env)
-    table = place.table or value_table(oids.BOOL, -1)
+    if context.table is None and context.type:
+        return bind_default(expression, Column(0, "", context.type), env)
+    table = context.table or value_table(oids.BOOL, -1)
     node = stored_expression(expression) if isinstance(expression, str) else expression
-    if place.of_trigger:
+    if context.of_trigger:
         return bind_condition(env, table, node, table)[0]
-    expression = assigned(node, place.type) if place.type else expression
+    expression = assigned(node, context.type) if context.type else expression
     return bind_table_expression(expression, replace(table, inheritance=None), env, as_text=env.keep_conversions)
 
 
-def are_alike(env: BindEnvironment, place: ExpressionContext, one: str | None, other: str | None) -> bool:
+def are_alike(env: BindEnvironment, context: ExpressionContext, one: str | None, other: str | None) -> bool:
     """Whether two stored expressions are equivalent in a context, regardless of how they were written."""
     if one == other or one is None or other is None:
         return one == other
     try:
-        return same(bind_at(place, one, env), bind_at(place, other, env))
+        return same(bind_at(context, one, env), bind_at(context, other, env))
     except QueryError as error:
         if not is_unbound(error):
             raise

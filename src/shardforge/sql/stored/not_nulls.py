@@ -56,9 +56,9 @@ def not_nulls(
     """A table's NOT NULL constraints, in column order. Pass `parents` for a table that is still being created."""
     inherited: dict[str, list[str]] = {}
     for parent in parents_of(catalog, table) if parents is None else parents:
-        for above in not_nulls(catalog, parent):
-            if not above.no_inherit:
-                inherited.setdefault(above.column.name, []).append(above.name)
+        for parent_constraint in not_nulls(catalog, parent):
+            if not parent_constraint.no_inherit:
+                inherited.setdefault(parent_constraint.column.name, []).append(parent_constraint.name)
     taken = table.constraint_names()
     found = []
     for column in fields_of(table):

@@ -66,16 +66,16 @@ def lasting[D: Descriptor](objects: Sequence[D]) -> list[D]:
     Subscriptions are excluded because two subscribers of one slot would each miss what the other has confirmed.
     """
     temporary = {found.id for found in objects if isinstance(found, Schema) and found.temporary_session}
-    left = [
+    retained = [
         found
         for found in objects
         if not isinstance(found, Subscription) and temporary.isdisjoint((found.id, getattr(found, "schema_id", 0)))
     ]
-    inside = {oid for found in left for oid in own_oids(found)}
+    retained_oids = {oid for found in retained for oid in own_oids(found)}
     copied: list[D] = []
-    for found in left:
+    for found in retained:
         with suppress(MissingError):  # skip an object that requires an excluded object
-            new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid in inside)
+            new, _ = pruned(found, lambda reference: reference.kind is not Kind.LINK or reference.oid in retained_oids)
             if isinstance(new, Table) and new.inheritance == Inheritance():
                 new = replace(new, inheritance=None)
             copied.append(new)

@@ -27,10 +27,10 @@ def partition_constraint(snapshot: CatalogSnapshot, definitions: Definitions, ta
     """A partition's condition, preceded by those of its ancestors. None if there is no condition."""
     found: list[str] = []
     while table.bound is not None:
-        above = snapshot.table_by_id(table.bound.parent)
-        assert above is not None, "a partition's table exists while it does"
-        found = [*_conditions(snapshot, definitions, above, table), *found]
-        table = above
+        parent = snapshot.table_by_id(table.bound.parent)
+        assert parent is not None, "a partition's table exists while it does"
+        found = [*_conditions(snapshot, definitions, parent, table), *found]
+        table = parent
     return _all(found) if found else None
 
 
@@ -42,30 +42,30 @@ def _any(conditions: Sequence[str]) -> str:
     return conditions[0] if len(conditions) == 1 else f"({' OR '.join(conditions)})"
 
 
-def _conditions(snapshot: CatalogSnapshot, definitions: Definitions, above: Table, table: Table) -> list[str]:
-    partitioning, bound = above.partitioning, table.bound
+def _conditions(snapshot: CatalogSnapshot, definitions: Definitions, parent: Table, table: Table) -> list[str]:
+    partitioning, bound = parent.partitioning, table.bound
     assert partitioning is not None, "it has partitions"
     assert bound is not None, "it is one"
-    names = {column.id: quote_identifier(column.name) for column in above.columns}
+    names = {column.id: quote_identifier(column.name) for column in parent.columns}
     keys = [
-        names[part.column_id] if part.expression is None else definitions.expression(above, part.expression)
+        names[part.column_id] if part.expression is None else definitions.expression(parent, part.expression)
         for part in partitioning.columns
     ]
     types = [part.type_oid for part in partitioning.columns]
     if partitioning.strategy == HASH:
-        numbers = f"'{above.id}'::oid, {bound.modulus}, {bound.remainder}"
+        numbers = f"'{parent.id}'::oid, {bound.modulus}, {bound.remainder}"
         return [f"satisfies_hash_partition({', '.join([numbers, *keys])})"]
-    parts = [snapshot.table_by_id(oid) for oid in above.partitions]
+    parts = [snapshot.table_by_id(oid) for oid in parent.partitions]
     others = [part.bound for part in parts if part is not None and part.bound is not None and not part.bound.default]
-    wanted = others if bound.default else [bound]
-    if not wanted:
+    bounds = others if bound.default else [bound]
+    if not bounds:
         return []
     if partitioning.strategy == LIST:
-        found = _of_list(keys[0], types[0], wanted)
+        found = _list_conditions(keys[0], types[0], bounds)
     else:
-        held = [f"({key} IS NOT NULL)" for key in keys]
-        ranges = [_of_range(keys, *_edges(one, types)) for one in wanted]
-        found = [*held, *([_any([_all(one) for one in ranges if one])] if bound.default else ranges[0])]
+        not_null_tests = [f"({key} IS NOT NULL)" for key in keys]
+        ranges = [_range_conditions(keys, *_edges(one, types)) for one in bounds]
+        found = [*not_null_tests, *([_any([_all(one) for one in ranges if one])] if bound.default else ranges[0])]
     return [f"(NOT {_all(found)})"] if bound.default else found
 
 
@@ -90,7 +90,7 @@ def _constant(datum: dict[str, Any], type_oid: int) -> str:
     return constant_text(input_function(type_oid, STORED_TEXT)(text), type_oid, -1)
 
 
-def _of_list(key: str, type_oid: int, bounds: Sequence[PartitionBound]) -> list[str]:
+def _list_conditions(key: str, type_oid: int, bounds: Sequence[PartitionBound]) -> list[str]:
     values = [_constant(datum, type_oid) for bound in bounds for datum in _datums(bound)["listdatums"]]
     present = [value for value in values if value]
     found = [f"({key} = {present[0]})"] if len(present) == 1 else []
@@ -115,7 +115,7 @@ def _edges(bound: PartitionBound, types: Sequence[int]) -> tuple[Edge, Edge]:
     return edge("lowerdatums"), edge("upperdatums")
 
 
-def _of_range(keys: Sequence[str], lower: Edge, upper: Edge) -> list[str]:
+def _range_conditions(keys: Sequence[str], lower: Edge, upper: Edge) -> list[str]:
     """Equality conditions for the columns that are equal in both bounds, then one condition for each bound."""
     fixed = 0
     while fixed < len(keys) and lower[fixed] == upper[fixed] and lower[fixed] not in _ENDS:
@@ -132,14 +132,14 @@ def _arms(keys: Sequence[str], edge: Edge, strict_sign: str, sign: str, open_end
     """The arms of `a > 1 OR (a = 1 AND b >= 2)`. Only the last column with a value can be compared inclusively."""
     arms: list[str] = []
     equal: list[str] = []
-    for place, (key, value) in enumerate(zip(keys, edge, strict=True)):
+    for position, (key, value) in enumerate(zip(keys, edge, strict=True)):
         if value in _ENDS:
             break
-        following = edge[place + 1] if place + 1 < len(edge) else ""
+        following = edge[position + 1] if position + 1 < len(edge) else ""
         if following == open_end:
-            own = f"({key} {strict_sign}= {value})"
+            comparison = f"({key} {strict_sign}= {value})"
         else:
-            own = f"({key} {strict_sign if following else sign} {value})"
-        arms.append(_all([*equal, own]))
+            comparison = f"({key} {strict_sign if following else sign} {value})"
+        arms.append(_all([*equal, comparison]))
         equal.append(f"({key} = {value})")
     return arms

@@ -220,8 +220,8 @@ def _item(position: int, shape: Shape) -> Shape:
     return lambda walk, items: (*items[:position], shape(walk, items[position]), *items[position + 1 :])
 
 
-def _collation(walk: _Walk, kept: str) -> str:
-    return renumbered(kept, walk.oid(Kind.USE, oid)) if (oid := own_oid(kept)) else kept
+def _collation(walk: _Walk, stored: str) -> str:
+    return renumbered(stored, walk.oid(Kind.USE, oid)) if (oid := own_oid(stored)) else stored
 
 
 def _text(walk: _Walk, stored: str) -> str:

@@ -69,14 +69,14 @@ class RegColumns:
             for found in each(database)
             if isinstance(found, d.Table | d.View | d.CompositeType)
         }
-        known: dict[int, set[int]] = {}
+        cache: dict[int, set[int]] = {}
 
         def inside(oid: int) -> set[int]:
             oid = element_of(oid) or oid
-            if oid not in known:
+            if oid not in cache:
                 fields = d.fields_of(row_types[oid]) if oid in row_types else ()
-                known[oid] = ({oid} & _NAMES.keys()).union(*(inside(field.type_oid) for field in fields))
-            return known[oid]
+                cache[oid] = ({oid} & _NAMES.keys()).union(*(inside(field.type_oid) for field in fields))
+            return cache[oid]
 
         for table in each(copied):
             if isinstance(table, d.Table) and (columns := [one for one in d.fields_of(table) if inside(one.type_oid)]):

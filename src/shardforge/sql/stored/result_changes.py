@@ -72,7 +72,7 @@ def _takes_citext(call: Application) -> bool:
     return any(may_hold_citext(arg.type) for arg in args)
 
 
-def _may_refer_back(call: Application) -> bool:
+def _may_have_backreference(call: Application) -> bool:
     pattern = call.args[1] if isinstance(call, tree.Call) else call.array
     if not isinstance(pattern, tree.Const):
         return pattern.type != oids.INT4  # substring also takes a position
@@ -104,7 +104,7 @@ RESULT_CHANGES: Final = (
     ResultChange(r".*", (_CLASSIFYING, r"\bcollate\b"), revision=7, when=_has_own_ctype, is_reproducible=True),
     # A backreference to a repeated or optional group follows PostgreSQL's rules.
     ResultChange(
-        r"substring|\w*regex\w*", (_CLASSIFYING, _BACKREFERENCE), revision=7, when=_may_refer_back, is_rare=True
+        r"substring|\w*regex\w*", (_CLASSIFYING, _BACKREFERENCE), revision=7, when=_may_have_backreference, is_rare=True
     ),
     # Negative intervals have negative quarters.
     ResultChange(

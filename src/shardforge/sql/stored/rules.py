@@ -29,8 +29,8 @@ from shardforge.sql.bind.dml.view_columns import (
     Ruled,
     changed_relations,
     names_below,
-    shown_columns,
     sources,
+    visible_columns,
     with_view_defaults,
 )
 from shardforge.sql.bind.known_columns import source_names
@@ -51,7 +51,7 @@ WHOLE: Final = "whole"
 _ACTION: Final = "*ACTION*"
 _SOURCE: Final = "*SOURCE*"
 _SIDES: Final = ("old", "new")
-_CUT: Final = frozenset({1042, 1043, 1560, 1562})
+_TRUNCATING_TYPES: Final = frozenset({1042, 1043, 1560, 1562})
 """char, varchar, bit and varbit. An explicit cast to these would truncate an overlong value instead of failing."""
 _NOT_RETURNED: Final[Node] = {"RETURNING a column that is newer than the rule": {}}
 """A placeholder for a column that the rule's RETURNING lacks.
@@ -68,10 +68,10 @@ def reference(*names: str) -> Node:
 
 def select(targets: list[Node], source: list[Node], conditions: Sequence[Node] = ()) -> Node:
     """A plain SELECT."""
-    made: Node = {"targetList": targets, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}
+    query: Node = {"targetList": targets, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}
     if source:
-        made["fromClause"] = source
-    return _with_conditions(made, conditions)
+        query["fromClause"] = source
+    return _with_conditions(query, conditions)
 
 
 def _with_conditions(node: Node, conditions: Sequence[Node]) -> Node:
@@ -99,7 +99,7 @@ def target(value: Node, name: str) -> Node:
 
 def typed(value: Node, column: Column) -> Node:
     """Cast a value to a column's type. A literal is still bound within the definition that it came from."""
-    text = type_or_domain(column.type_oid, -1 if column.type_oid in _CUT else column.typmod, column.domain)
+    text = type_or_domain(column.type_oid, -1 if column.type_oid in _TRUNCATING_TYPES else column.typmod, column.domain)
     return {"TypeCast": {"arg": value, "typeName": parse_type_name(text), MARK: definition_of(*value.values())}}
 
 
@@ -142,7 +142,7 @@ class StatementRows:
         self.relation, self._views = ruled.relation, ruled.views
         self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
-        self._reveals = bool(self._views) or definition_of(self.node).has_bindings
+        self._uses_base_names = bool(self._views) or definition_of(self.node).has_bindings
         """Whether `old` must be read through the alias `BELOW`, which exposes the relation's current column names.
 
         A statement that goes through views, or that was stored before a rename, may use other names
@@ -158,12 +158,12 @@ class StatementRows:
     def range_var(self) -> Node:
         """The statement's target relation, as a FROM item against which `value` resolves."""
         given: Node = self.node["relation"]
-        return {**given, "reveals": self.relation.id} if self._reveals else given
+        return {**given, "reveals": self.relation.id} if self._uses_base_names else given
 
     def rows(self) -> Node:
         """The SELECT that returns the affected rows."""
         if self.kind == "InsertStmt":
-            return self._inserted()
+            return self._insert_rows_query()
         sides = _SIDES if self.kind == "UpdateStmt" else _SIDES[:1]
         targets = [target(self.value(side, c.name), f"{side}.{c.name}") for side in sides for c in self.columns]
         return select(targets, self._from(self.range_var()), self._where())
@@ -171,11 +171,11 @@ class StatementRows:
     def asked(self) -> Node:
         """A SELECT of the statement's own expressions, which is bound to collect the privileges that they require."""
         if self.kind == "InsertStmt":
-            return self.with_ctes(self._inserted())
+            return self.with_ctes(self._insert_rows_query())
         values = [target(value, name) for name, value in self.assigned.items()] or [target(_NULL, "one")]
         return self.with_ctes(select(values, self._from(self._written_var()), self._where()))
 
-    def asked_back(self) -> Node | None:
+    def returning_query(self) -> Node | None:
         """A query for the statement's RETURNING list, if it has one."""
         if "returningClause" not in self.node:
             return None
@@ -191,17 +191,17 @@ class StatementRows:
             return self._computed(column, {c.name: self.value(side, c.name) for c in self.columns if not c.virtual})
         if side == "new" and name in self.assigned:
             return self.assigned[name]
-        return reference(BELOW if self._reveals else self._alias, name)
+        return reference(BELOW if self._uses_base_names else self._alias, name)
 
     def writable(self) -> dict[str, str]:
         """The columns that an INSERT can set, keyed by the names that the statement uses for them."""
         names = {column.name: column.name for column in self.columns if column.generated is None}
-        for view, below in self._upwards():
+        for view, below in self._views_innermost_first():
             by_source = {source: name for name, source in sources(view, below).items()}
-            names = {by_source[name]: own for name, own in names.items() if name in by_source}
+            names = {by_source[name]: base_name for name, base_name in names.items() if name in by_source}
         return names
 
-    def _upwards(self) -> Iterator[tuple[View, Table | View]]:
+    def _views_innermost_first(self) -> Iterator[tuple[View, Table | View]]:
         """The views, each with the relation below it, innermost first."""
         return zip(self._views[::-1], (self.relation, *self._views[::-1]), strict=False)
 
@@ -211,13 +211,13 @@ class StatementRows:
         in_views = any("whereClause" in select_of(view) for view in self._views)
         return in_views or any(clause in self.node for clause in ("whereClause", "fromClause", "usingClause"))
 
-    def with_ctes(self, made: Node) -> Node:
+    def with_ctes(self, statement: Node) -> Node:
         """Add this statement's WITH queries to another statement."""
-        own = self.node.get("withClause")
-        if own is None:
-            return made
-        others = made.get("withClause", {}).get("ctes", [])
-        return {**made, "withClause": {**own, "ctes": [*own["ctes"], *others]}}
+        with_clause = self.node.get("withClause")
+        if with_clause is None:
+            return statement
+        others = statement.get("withClause", {}).get("ctes", [])
+        return {**statement, "withClause": {**with_clause, "ctes": [*with_clause["ctes"], *others]}}
 
     def _from(self, relation: Node) -> list[Node]:
         others: list[Node] = self.node.get("fromClause", self.node.get("usingClause", []))
@@ -231,11 +231,11 @@ class StatementRows:
 
         The action's own RETURNING list supplies the value of each of the relation's columns.
         """
-        given = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
-        pairs = zip(definition_of(action).columns(self.relation), given, strict=False)
+        action_values = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
+        pairs = zip(definition_of(action).columns(self.relation), action_values, strict=False)
         by_number = {column.id: value for (_, column), value in pairs if column is not None}
         row = [by_number.get(column.id, _NOT_RETURNED) for column in self.columns]
-        for view, below in self._upwards():
+        for view, below in self._views_innermost_first():
             query = select_of(view)
             alias, names = source_names(query, below)
             known = dict(zip(names, row, strict=True))
@@ -263,17 +263,17 @@ class StatementRows:
             raise unsupported("assigning to a part of a column where the table has rules")
         columns = self._written([entry["name"] for entry in entries])
         values = [_value(self._catalog, _part(e["val"]), self._named, c) for e, c in zip(entries, columns, strict=True)]
-        return dict(zip(self._below(columns, "UPDATE"), values, strict=True))
+        return dict(zip(self._base_names(columns, "UPDATE"), values, strict=True))
 
     def _written(self, names: Sequence[str]) -> list[Column]:
         """Resolve column names of the statement's target relation. Raises: 42703."""
-        by_name = {column.name: column for column in shown_columns(self._named)}
+        by_name = {column.name: column for column in visible_columns(self._named)}
         for name in names:
             if name not in by_name:
                 raise QueryError(f'column "{name}" of relation "{self._named.name}" does not exist', "42703")
         return [by_name[name] for name in names]
 
-    def _below(self, columns: Sequence[Column], verb: str) -> list[str]:
+    def _base_names(self, columns: Sequence[Column], verb: str) -> list[str]:
         return names_below(self._views, self.relation, [column.name for column in columns], verb)
 
     # ---- INSERT ----------------------------------------------------------------------------------
@@ -292,28 +292,28 @@ class StatementRows:
         lists = self._values()
         return lists is not None and len(lists) == 1
 
-    def _given(self, count: int) -> list[str]:
+    def _insert_columns(self, count: int) -> list[str]:
         """The columns of `new` that receive `count` values."""
         found = self._written([item["ResTarget"]["name"] for item in self.node.get("cols", [])])
-        found = found or shown_columns(self._named)[:count]
+        found = found or visible_columns(self._named)[:count]
         if len(found) < count:
             raise QueryError("INSERT has more expressions than target columns", "42601")
         if len(found) > count:
             raise QueryError("INSERT has more target columns than expressions", "42601")
-        return self._below(found, "INSERT")
+        return self._base_names(found, "INSERT")
 
-    def _inserted(self) -> Node:
+    def _insert_rows_query(self) -> Node:
         names = [f"new.{column.name}" for column in self.columns]
         lists = self._values()
         if lists is None:
             source = self.node["selectStmt"]["SelectStmt"]
-            given = self._given(self._width(source))
+            given = self._insert_columns(self._width(source))
             values = {name: reference(_SOURCE, name) for name in given}
             inner = subquery(source, _SOURCE, given)
             return select([target(value, name) for name, value in zip(names, self._row(values), strict=True)], [inner])
         if any(len(items) != len(lists[0]) for items in lists):
             raise QueryError("VALUES lists must all be the same length", "42601")
-        given = self._given(len(lists[0])) if lists[0] else []
+        given = self._insert_columns(len(lists[0])) if lists[0] else []
         rows = [self._row(dict(zip(given, items, strict=True))) for items in lists]
         if len(rows) == 1:
             return select([target(value, name) for name, value in zip(names, rows[0], strict=True)], [])
@@ -337,15 +337,15 @@ def _part(value: Node) -> Node:
     multiple = value.get("MultiAssignRef")
     if multiple is None:
         return value
-    place, count, source = multiple["colno"], multiple["ncolumns"], multiple["source"]
+    position, count, source = multiple["colno"], multiple["ncolumns"], multiple["source"]
     if "RowExpr" in source:
-        item: Node = source["RowExpr"]["args"][place - 1]
+        item: Node = source["RowExpr"]["args"][position - 1]
         return item
     if "SubLink" not in source:
         raise unsupported("assigning a row to several columns where the table has rules")
     names = [f"column{number}" for number in range(1, count + 1)]
     inner = subquery(source["SubLink"]["subselect"]["SelectStmt"], _SOURCE, names)
-    one = select([target(reference(_SOURCE, names[place - 1]), names[place - 1])], [inner])
+    one = select([target(reference(_SOURCE, names[position - 1]), names[position - 1])], [inner])
     return {"SubLink": {"subLinkType": "EXPR_SUBLINK", "subselect": {"SelectStmt": one}}}
 
 
@@ -363,7 +363,7 @@ def replaced(
 
     Subtrees without such columns keep their identity. Raises: 42703, or 42P17 if the event lacks that side.
     """
-    names = [column.name for column in shown_columns(relation)]
+    names = [column.name for column in visible_columns(relation)]
 
     def column_of(side: str, name: str) -> Node:
         column = definition.column(relation, name)
@@ -381,20 +381,20 @@ def replaced(
             raise QueryError(f"ON {event} rule cannot use {side.upper()}", "42P17")
         return side, fields[1:]
 
-    def whole(side: str) -> Node:
+    def whole_row(side: str) -> Node:
         row = {"RowExpr": {"args": [value(side, name) for name in names], "row_format": "COERCE_EXPLICIT_CALL"}}
         return {"TypeCast": {"arg": row, "typeName": row_type_name(relation), WHOLE: side}}
 
     def expanded(items: list[Any]) -> list[Any]:
-        return _same_or(items, [one for each in items for one in several(each)])
+        return _reuse_if_same(items, [one for each in items for one in expand_star(each)])
 
-    def inside(kind: str, key: str, inner: Any) -> Any:
+    def visit_child(kind: str, key: str, inner: Any) -> Any:
         """Visit a child. `new.*` expands to columns in select lists, VALUES and ROW, and is the whole row elsewhere."""
         if key in ("targetList", "exprs") or (kind, key) in (("RowExpr", "args"), ("valuesLists", "items")):
             return expanded(inner)
         return visit(inner, kind if key == "List" else key)
 
-    def several(item: Any) -> list[Any]:
+    def expand_star(item: Any) -> list[Any]:
         """An entry of a list, or the entries that `new.*` expands to."""
         inner = item["ResTarget"].get("val") if isinstance(item, dict) and "ResTarget" in item else item
         found = side_of(inner)
@@ -405,23 +405,23 @@ def replaced(
 
     def visit(item: Any, kind: str = "") -> Any:
         if isinstance(item, list):
-            return _same_or(item, [visit(each, kind) for each in item])
+            return _reuse_if_same(item, [visit(each, kind) for each in item])
         if not isinstance(item, dict):
             return item
         found = side_of(item)
         if found is not None:
             side, (first, *rest) = found
             if "A_Star" in first:
-                return whole(side)
+                return whole_row(side)
             column = column_of(side, first["String"]["sval"])
             return {"A_Indirection": {"arg": column, "indirection": rest, MARK: definition}} if rest else column
-        changed = {key: inside(kind, key, inner) for key, inner in item.items()}
+        changed = {key: visit_child(kind, key, inner) for key, inner in item.items()}
         return item if all(changed[key] is item[key] for key in item) else changed
 
     return visit(node)
 
 
-def _same_or(old: list[Any], new: list[Any]) -> list[Any]:
+def _reuse_if_same(old: list[Any], new: list[Any]) -> list[Any]:
     return old if len(new) == len(old) and all(a is b for a, b in zip(new, old, strict=True)) else new
 
 
@@ -475,7 +475,7 @@ def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Nod
     rows = [item["List"]["items"] for item in inner["valuesLists"]]
     if not isinstance(named, Table | View) or any(len(row) != len(entries) for row in rows):
         return action  # the binder reports the error
-    known = {column.name for column in shown_columns(named)}
+    known = {column.name for column in visible_columns(named)}
     if any("indirection" in entry or entry["name"] not in known for entry in entries):
         return action
     *above, bottom = changed_relations(catalog, named, INSERT)
@@ -515,11 +515,11 @@ def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> 
     if "cols" in node and len(lists) == 1 and inner.keys() <= BARE_SELECT | {"valuesLists"}:
         pairs = list(zip(node["cols"], lists[0]["List"]["items"], strict=False))
         given = [(column, value) for column, value in pairs if "SetToDefault" not in value]
-        made = select([{"ResTarget": {"val": value}} for _, value in given], source, conditions)
-        return {kind: {**node, "cols": [column for column, _ in given], "selectStmt": {"SelectStmt": made}}}
+        query = select([{"ResTarget": {"val": value}} for _, value in given], source, conditions)
+        return {kind: {**node, "cols": [column for column, _ in given], "selectStmt": {"SelectStmt": query}}}
     star: Node = {"ResTarget": {"val": {"ColumnRef": {"fields": [{"String": {"sval": _ACTION}}, {"A_Star": {}}]}}}}
-    made = select([star], [*source, subquery(inner, _ACTION, lateral=True)], conditions)
-    return {kind: {**node, "selectStmt": {"SelectStmt": made}}}
+    query = select([star], [*source, subquery(inner, _ACTION, lateral=True)], conditions)
+    return {kind: {**node, "selectStmt": {"SelectStmt": query}}}
 
 
 def with_names(action: Node) -> Node:

@@ -67,8 +67,8 @@ class Reader:
         if not qualified and self.catalog.is_visible(relation, self.search_path):
             return quote_identifier(relation.name)
         schema, name = self.catalog.qualified_name(relation)
-        is_own = schema.startswith(TEMPORARY_PREFIX) and schema in self.search_path
-        return quote_qualified("pg_temp" if is_own else schema, name)
+        is_own_temp = schema.startswith(TEMPORARY_PREFIX) and schema in self.search_path
+        return quote_qualified("pg_temp" if is_own_temp else schema, name)
 
     def name_by_id(self, oid: int) -> str | None:
         """The name of the relation or composite type with an oid."""
@@ -86,8 +86,8 @@ class Reader:
         if oid in pgdata.EXTENSION_OIDS:
             element = type_by_oid(oid).element
             name = extension_name(element or oid, catalog, self.search_path)
-            written = codec(element or oid).typmod_out if typmod is not None and typmod >= 0 else None
-            modifier = "" if written is None or typmod is None else written(typmod)
+            typmod_out = codec(element or oid).typmod_out if typmod is not None and typmod >= 0 else None
+            modifier = "" if typmod_out is None or typmod is None else typmod_out(typmod)
             return UNNAMED if name is None else name + modifier + "[]" * bool(element)
         if oid in DOMAIN_OIDS:
             domain = catalog.domain_by_id(oid)
@@ -118,13 +118,13 @@ class Reader:
 
     def _constant(self, found: re.Match[str]) -> str:
         """Print a stored oid as a name, and a stored time in the session's zone and style."""
-        text, written = found[1], found[2]
-        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # left to `visible_names`
+        text, type_text = found[1], found[2]
+        if type_text is None or type_text in ("regconfig", "regdictionary", "regcollation"):  # left to `visible_names`
             return found[0]
-        if written == "regclass":
+        if type_text == "regclass":
             text = (self.name_by_id(int(text)) if text.isdecimal() else None) or text
         else:
             with suppress(QueryError):  # a definition that no longer binds may contain anything
-                oid = resolve_type_name(parse_type_name(written), BindEnvironment(self.catalog)).oid
+                oid = resolve_type_name(parse_type_name(type_text), BindEnvironment(self.catalog)).oid
                 text = output_function(oid, self.settings)(input_function(oid, STORED_TEXT)(text))
-        return f"{quote_literal(text)}::{written}"
+        return f"{quote_literal(text)}::{type_text}"

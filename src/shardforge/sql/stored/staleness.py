@@ -36,7 +36,7 @@ from shardforge.sql.types.collation.values import innermost
 from shardforge.sql.types.oids import CITEXT, INTERVAL
 
 _NAME: Final = re.compile(r'"((?:[^"]|"")+)"|([\w$]+)')
-_REMEMBERED_MAX: Final = 4096
+_CACHE_MAX: Final = 4096
 
 
 class Dependency(NamedTuple):
@@ -110,13 +110,13 @@ def refuse_stale_rows(catalog: CatalogSnapshot, table: Table) -> None:
     if not catalog.database.revision:  # nothing can be rebuilt yet
         return
     if has_stale_key(catalog, table) or (table.partitioning is None and has_older_row_keys(table)):
-        raise _outdated(table, "key", "Run REINDEX TABLE")
+        raise _outdated_error(table, "key", "Run REINDEX TABLE")
     for column in table.columns if table.partitioning is None else ():
         if any(not one.change.is_rare for one in missed_changes(catalog, table, column, column.semantics)):
-            raise _outdated(table, f'generated column "{column.name}"', "Run ALTER COLUMN ... SET EXPRESSION")
+            raise _outdated_error(table, f'generated column "{column.name}"', "Run ALTER COLUMN ... SET EXPRESSION")
 
 
-def _outdated(table: Table, part: str, remedy: str) -> QueryError:
+def _outdated_error(table: Table, part: str, remedy: str) -> QueryError:
     return QueryError(
         f'temporary table "{table.name}" has an outdated {part}',
         "55000",
@@ -222,7 +222,7 @@ def _remembered(catalog: CatalogSnapshot, table: Table, texts: tuple[str, ...]) 
     known: dict[object, tuple[object, list[Dependency]]] = catalog.derived.setdefault(Dependency, {})
     key, inputs = (table.id, texts), (table.columns, table.text_order, catalog.routines, catalog.database)
     if key not in known or known[key][0] != inputs:
-        if len(known) >= _REMEMBERED_MAX:
+        if len(known) >= _CACHE_MAX:
             known.clear()
         known[key] = inputs, _dependencies_of(catalog, table, texts)
     return known[key][1]
@@ -259,9 +259,9 @@ def _words_for(call: Application) -> Iterator[str]:
 
 def _bodies(catalog: CatalogSnapshot, oid: int) -> Iterator[str]:
     """The source of a user-defined function and of all that it may call, by name or by operator, in any schema."""
-    routines, waiting, seen = catalog.routines, [oid], {oid}
-    while waiting:
-        routine = routines.stored(waiting.pop())
+    routines, pending, seen = catalog.routines, [oid], {oid}
+    while pending:
+        routine = routines.stored(pending.pop())
         if routine is None:
             continue
         yield routine.source
@@ -269,5 +269,5 @@ def _bodies(catalog: CatalogSnapshot, oid: int) -> Iterator[str]:
         called = {known.routine.id for name in names for known in routines.named(name)}
         called |= {known.routine.id for known, operator in routines.operators() if operator.name in routine.source}
         called |= set(routine.uses.others if routine.uses else ())  # renamed functions no longer match by name
-        waiting += sorted(called - seen)
+        pending += sorted(called - seen)
         seen |= called

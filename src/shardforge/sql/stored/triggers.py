@@ -35,13 +35,13 @@ def bind_condition(
     definition = definition_of(*node.values())
     shared.silent = definition.is_fixed or definition.is_spelled
     scope = Scope(shared)
-    shown: dict[int, tuple[str, str]] = {}
+    column_labels: dict[int, tuple[str, str]] = {}
     names = {column.id: column.name for column in named.columns}
     for alias in ("old", "new"):
         ids = new_row(shared, table)
         scope.namespace.append(open_stored(scope, table, alias, ids))
-        shown |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
-    return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
+        column_labels |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
+    return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), column_labels
 
 
 def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> Node:

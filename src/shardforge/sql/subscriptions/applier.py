@@ -31,7 +31,7 @@ from shardforge.sql.subscriptions.source import Name, Source, local_table
 from shardforge.sql.subscriptions.targets import Target, truncate
 
 GATHERED_CHANGES: Final = limits.declare(__name__, "GATHERED_CHANGES", 5000, small=3)
-GATHERED_BYTES: Final = 4 << 20
+BATCH_BYTES: Final = 4 << 20
 """A batch is flushed at this size or at `GATHERED_CHANGES` changes. A commit follows when the transaction ends."""
 OPEN_SECONDS: Final = 0.25
 """A batch is also committed once its first transaction has been open for this time."""
@@ -39,7 +39,7 @@ PAUSE_SECONDS: Final = 0.02
 """The delay after a commit caused by an empty stream, so that the next commit covers more transactions."""
 STATUS_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 60.0
-_UNSENT: Final = (
+_UNSENT_TOAST_WARNING: Final = (
     'subscription "%s" stored NULL for TOASTed values that the source did not send, in %d new rows of %s.'
     " Use REPLICA IDENTITY FULL to make the source send them"
 )
@@ -77,7 +77,7 @@ class Applier:
         self._locked: set[int] = set()
         """The source relations whose local tables are locked by the open transaction. Only their targets are valid."""
         self._without_deletes: set[Name] = set()
-        self._inside = False
+        self._in_source_txn = False
         """Whether a transaction of the source has begun and not ended."""
         self._last_end = 0, 0
         """The end position and commit time of the last completed source transaction."""
@@ -95,14 +95,14 @@ class Applier:
         self._without_deletes = await tables_without_deletes(self._source, self._subscription)
         await self._source.start(self._stored.position)
         while True:
-            due = bool(self._opened_ns) and not self._inside
-            messages = await upstream.receive(0 if due else SILENCE_SECONDS)
-            if messages is None or not (messages or due):
+            commit_due = bool(self._opened_ns) and not self._in_source_txn
+            messages = await upstream.receive(0 if commit_due else SILENCE_SECONDS)
+            if messages is None or not (messages or commit_due):
                 raise NetworkError("the publisher has ended the stream, or does not answer", "08006")
             for message in messages:
                 if message[0] == pgoutput.KEEPALIVE:
                     await self._keepalive(message)
-                elif not self._gather(message):
+                elif not self._try_batch(message):
                     await self._take(message)
             if messages:
                 self._note_received(messages[-1])
@@ -119,10 +119,10 @@ class Applier:
         return self._clock.wall_us() - UNIX_EPOCH_TO_2000_US
 
     def _note_received(self, message: bytes) -> None:
-        state, alive = self._state, message[0] == pgoutput.KEEPALIVE
-        position, state.sent_us = (pgoutput.read_keepalive if alive else pgoutput.read_data_header)(message)
+        state, is_keepalive = self._state, message[0] == pgoutput.KEEPALIVE
+        position, state.sent_us = (pgoutput.read_keepalive if is_keepalive else pgoutput.read_data_header)(message)
         state.received, state.received_us = max(state.received, position), self._now_us()
-        state.at_rest = alive and not self._opened_ns
+        state.at_rest = is_keepalive and not self._opened_ns
 
     async def _keepalive(self, message: bytes) -> None:
         """Handle a keepalive. If no local transaction is open, everything up to its position counts as applied."""
@@ -139,11 +139,11 @@ class Applier:
 
     # ---- messages --------------------------------------------------------------------------------
 
-    def _gather(self, message: bytes) -> bool:
+    def _try_batch(self, message: bytes) -> bool:
         """Add a row change to the batch if that needs no waiting. Returns False if `_take` must handle the message."""
-        if message[pgoutput.DATA_HEADER] not in pgoutput.OF_ROWS or self.transaction <= self._careful_until:
+        if message[pgoutput.DATA_HEADER] not in pgoutput.ROW_CHANGE_KINDS or self.transaction <= self._careful_until:
             return False
-        if self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES:
+        if self._changes >= GATHERED_CHANGES or self._bytes >= BATCH_BYTES:
             return False
         yield_point()
         change = pgoutput.read_change(message)
@@ -159,24 +159,24 @@ class Applier:
         kind = message[pgoutput.DATA_HEADER]
         if kind == pgoutput.BEGIN:
             await self._pause_before(pgoutput.read_begin(message))
-            self.transaction, self._inside = pgoutput.read_begin(message), True
+            self.transaction, self._in_source_txn = pgoutput.read_begin(message), True
             if not self._opened_ns:
                 await self._begin()
         elif kind == pgoutput.COMMIT:
-            self._last_end, self._inside = pgoutput.read_commit(message), False
-            old = self._clock.monotonic_ns() - self._opened_ns > OPEN_SECONDS * 1e9
-            if old or self._flushed or self.transaction <= self._careful_until:
+            self._last_end, self._in_source_txn = pgoutput.read_commit(message), False
+            is_overdue = self._clock.monotonic_ns() - self._opened_ns > OPEN_SECONDS * 1e9
+            if is_overdue or self._flushed or self.transaction <= self._careful_until:
                 self._note_received(message)
                 await self._commit()
-        elif kind in pgoutput.OF_ROWS:
+        elif kind in pgoutput.ROW_CHANGE_KINDS:
             change = pgoutput.read_change(message)
             if change.relation not in self._locked:
                 await self._lock(change.relation)
-                if self._gather(message):
+                if self._try_batch(message):
                     return
             await self._flush()
-            if not self._gather(message):
-                await self._apply_alone(change)
+            if not self._try_batch(message):
+                await self._apply_individually(change)
         elif kind == pgoutput.RELATION:
             relation = pgoutput.read_relation(message)
             if self._relations.get(relation.oid) != relation:
@@ -218,7 +218,7 @@ class Applier:
         """
         return table.id in self._copied and self.transaction >= (self._copied[table.id] or 0)
 
-    async def _apply_alone(self, change: pgoutput.RowChange) -> None:
+    async def _apply_individually(self, change: pgoutput.RowChange) -> None:
         target = self._target(change.relation)
         if target is not None:
             try:
@@ -260,7 +260,7 @@ class Applier:
         self._locked.clear()
 
     async def _flush(self) -> None:
-        self._flushed |= self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES
+        self._flushed |= self._changes >= GATHERED_CHANGES or self._bytes >= BATCH_BYTES
         self._changes = self._bytes = 0
         for target in self._targets.values():
             await target.flush()
@@ -271,7 +271,7 @@ class Applier:
                 target.missed.clear()
             if target.unsent:
                 name, unsent, target.unsent = self._subscription.name, target.unsent, 0
-                log.warning(_UNSENT, name, unsent, target.table.name)
+                log.warning(_UNSENT_TOAST_WARNING, name, unsent, target.table.name)
 
     async def _commit(self) -> None:
         await self._flush()

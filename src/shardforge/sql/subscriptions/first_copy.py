@@ -30,7 +30,7 @@ from shardforge.sql.session.results.outcome import CopyIn, Outcome
 from shardforge.sql.session.session import Session
 from shardforge.sql.subscriptions.source import Copied, Definition, Name, Source, check_columns, local_table
 
-SIDE_BY_SIDE: Final = 2
+PARALLEL_COPIES: Final = 2
 SILENCE_SECONDS: Final = 600.0
 """The timeout is long because a scan with a row filter can send nothing for a long time."""
 
@@ -43,7 +43,7 @@ class Snapshot:
     def __init__(self, exporter: Source, position: int, definitions: dict[Name, Definition]) -> None:
         self.position = position
         self._exporter, self._definitions = exporter, definitions
-        self._asking = asyncio.Lock()
+        self._exporter_lock = asyncio.Lock()
 
     @classmethod
     async def take(cls, exporter: Source, slot: str, readers: list[Source], names: list[Name]) -> Snapshot:
@@ -53,7 +53,7 @@ class Snapshot:
         """
         # If the source's snapshots do not cover its catalog, the definitions cannot be read at the snapshot. They are
         # read before it instead: if they are still the same after the copy, they also held at the snapshot.
-        earlier = None if await exporter.has_past_catalogs() else await exporter.definitions(names)
+        earlier = None if await exporter.has_snapshot_catalog() else await exporter.definitions(names)
         position, exported = await exporter.export(slot)
         for reader in readers:
             await reader.adopt(exported)
@@ -62,7 +62,7 @@ class Snapshot:
 
     async def is_outdated(self, name: Name) -> bool:
         """Whether DDL has changed the table that a name refers to since the snapshot."""
-        async with self._asking:
+        async with self._exporter_lock:
             return (await self._exporter.definitions([name])).get(name) != self._definitions.get(name)
 
 
@@ -80,18 +80,18 @@ class FirstCopy:
     async def run(self, tables: dict[Name, Table]) -> None:
         """Copy these tables, stopping early if the snapshot becomes outdated. Raises the first error from any table."""
         connect, waiting = partial(Source.connect, self._instance, self._subscription), list(tables.items())
-        with ExitStack() as open_ones:
-            exporter = open_ones.enter_context(closing(await connect()))
-            readers = [open_ones.enter_context(closing(await connect())) for _ in waiting[:SIDE_BY_SIDE]]
+        with ExitStack() as stack:
+            exporter = stack.enter_context(closing(await connect()))
+            readers = [stack.enter_context(closing(await connect())) for _ in waiting[:PARALLEL_COPIES]]
             slot = f"shardforge_copy_{self._instance.random.getrandbits(63)}"
             self._snapshot = await Snapshot.take(exporter, slot, readers, list(tables))
-            tasks = [spawn(preemptible(self._copy_some(reader, waiting))) for reader in readers]
+            tasks = [spawn(preemptible(self._copy_pending(reader, waiting))) for reader in readers]
             try:
                 await asyncio.gather(*tasks)
             finally:
                 await cancel_all(tasks)
 
-    async def _copy_some(self, reader: Source, waiting: list[tuple[Name, Table]]) -> None:
+    async def _copy_pending(self, reader: Source, waiting: list[tuple[Name, Table]]) -> None:
         """Copy waiting tables with one reader until none is left.
 
         The lock on each source table is released after its copy, because DDL that waits for it could block the other
@@ -130,10 +130,10 @@ class FirstCopy:
         await session.commit(midway=True)
 
     async def _copy_rows(self, session: Session, reader: Source, name: Name, copied: Copied) -> None:
-        listed = ", ".join(map(quote_identifier, copied.columns))
-        copy = (await _run(session, f"COPY {quote_qualified(*name)} ({listed}) FROM STDIN")).copy_in
+        column_list = ", ".join(map(quote_identifier, copied.columns))
+        copy = (await _run(session, f"COPY {quote_qualified(*name)} ({column_list}) FROM STDIN")).copy_in
         assert copy is not None, "the statement is a COPY FROM"
-        query = f"COPY (SELECT {listed} {copied.clauses}) TO STDOUT"
+        query = f"COPY (SELECT {column_list} {copied.clauses}) TO STDOUT"
         await followed_by(self._pass_on(reader, name, query, copy), copy.close)
 
     async def _pass_on(self, reader: Source, name: Name, query: str, copy: CopyIn) -> None:

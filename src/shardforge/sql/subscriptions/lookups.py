@@ -39,13 +39,13 @@ class Lookup(NamedTuple):
         return bool(self.predicate) or any(term.place is None for term in self.terms)
 
 
-def key_places(table: Table, sent: Sequence[int]) -> list[int]:
+def key_positions(table: Table, sent: Sequence[int]) -> list[int]:
     """Return the positions in `sent` of a unique key's columns, or [] if no key is replicated in full."""
     usable = {column.id for column in table.columns if column.not_null}.intersection(sent)
     for index in filter(None, (identity_index(table), *table.indexes)):
         wanted = {part.column_id for part in index.columns}
         if (index.unique or index.primary) and index.predicate is None and _can_find_rows(index) and wanted <= usable:
-            return [place for place, attnum in enumerate(sent) if attnum in wanted]
+            return [position for position, attnum in enumerate(sent) if attnum in wanted]
     return []
 
 

@@ -66,8 +66,8 @@ def local_table(catalog: CatalogSnapshot, schema: str, name: str) -> Table:
 
 def check_columns(catalog: CatalogSnapshot, table: Table, sent: Sequence[str]) -> None:
     """Raise 55000 unless the table has all the columns that the source sends."""
-    own = {column.name for column in table.columns if not column.dropped}
-    if missing := ", ".join(f'"{name}"' for name in sent if name not in own):
+    local_columns = {column.name for column in table.columns if not column.dropped}
+    if missing := ", ".join(f'"{name}"' for name in sent if name not in local_columns):
         name = ".".join(catalog.qualified_name(table))
         message = f'logical replication target relation "{name}" is missing replicated columns: {missing}'
         raise QueryError(
@@ -109,13 +109,13 @@ class Source:
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
-        listed = {(str(schema), str(name)) for schema, name in rows}
+        published = {(str(schema), str(name)) for schema, name in rows}
         parents = {(str(a), str(b)): (str(c), str(d)) for a, b, c, d in await self.upstream.rows(_PARENTS)}
 
         def is_covered(name: Name) -> bool:
-            return name in parents and (parents[name] in listed or is_covered(parents[name]))
+            return name in parents and (parents[name] in published or is_covered(parents[name]))
 
-        return sorted(name for name in listed if not is_covered(name))
+        return sorted(name for name in published if not is_covered(name))
 
     async def definitions(self, names: Collection[Name]) -> dict[Name, Definition]:
         """Return the definitions of those named tables that exist. This takes no locks."""
@@ -125,7 +125,7 @@ class Source:
             found.setdefault((str(schema), str(name)), []).append(facts)
         return found
 
-    async def has_past_catalogs(self) -> bool:
+    async def has_snapshot_catalog(self) -> bool:
         """Whether the source's transactions see the catalog as of their snapshot.
 
         That is true of PostgreSQL. If the source is ShardForge, they see the latest catalog.
@@ -138,13 +138,13 @@ class Source:
         Raises: 55000 if the table is no longer published.
         """
         version = self.upstream.version
-        wanted = "" if version >= _WITH_GENERATED else " AND attgenerated = ''"
-        wanted += " AND attname = ANY (attnames)" if version >= _WITH_FILTERS else ""
+        column_filter = "" if version >= _WITH_GENERATED else " AND attgenerated = ''"
+        column_filter += " AND attname = ANY (attnames)" if version >= _WITH_FILTERS else ""
         rows = await self.upstream.rows(
             f"SELECT relkind, {'rowfilter' if version >= _WITH_FILTERS else 'NULL'}, attname FROM pg_publication_tables"
             " JOIN pg_namespace n ON nspname = schemaname"
             " JOIN pg_class c ON relnamespace = n.oid AND relname = tablename"
-            f" LEFT JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped{wanted}"
+            f" LEFT JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped{column_filter}"
             f" WHERE pubname IN ({self._publications})"
             f" AND schemaname = {quote_literal(schema)} AND tablename = {quote_literal(name)} ORDER BY attnum"
         )

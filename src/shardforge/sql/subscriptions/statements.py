@@ -29,9 +29,9 @@ from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 from shardforge.sql.subscriptions.source import Source, local_table
 
-_NEWER: Final = ("origin", "failover", "run_as_owner", "password_required")
-_LASTING: Final = ("slot_name", "synchronous_commit", "binary", "streaming", "disable_on_error", *_NEWER)
-_AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_phase")
+_NEWER_OPTIONS: Final = ("origin", "failover", "run_as_owner", "password_required")
+_LASTING: Final = ("slot_name", "synchronous_commit", "binary", "streaming", "disable_on_error", *_NEWER_OPTIONS)
+_CREATE_ONLY_OPTIONS: Final = ("connect", "enabled", "create_slot", "copy_data", "two_phase")
 
 
 async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
@@ -57,7 +57,7 @@ async def _with_connection(session: SessionState, found: Subscription, connectio
     return replace(found, connection=connection, shown_connection=await session.instance.upstreams.shown(connection))
 
 
-def _check_newer(options: Options) -> None:
+def _check_newer_options(options: Options) -> None:
     """Raise 0A000 if an option from PostgreSQL 16 to 18 requests unsupported behaviour."""
     if options.text("origin", "any").lower() != "any":
         raise unsupported("a subscription with an origin other than any")
@@ -68,41 +68,41 @@ def _check_newer(options: Options) -> None:
     options.flag("password_required", default=True)  # no effect: it exempts superusers, and only they subscribe
 
 
-def _with_options(found: Subscription, options: Options) -> Subscription:
-    _check_newer(options)
-    slot: str | None = options.text("slot_name", found.slot or "none")
+def _with_options(subscription: Subscription, options: Options) -> Subscription:
+    _check_newer_options(options)
+    slot: str | None = options.text("slot_name", subscription.slot or "none")
     if slot is None or slot == "none":
         slot = None
     elif "slot_name" in options:
         check_name(slot)
     return replace(
-        found,
+        subscription,
         slot=slot,
-        synchronous_commit=options.text("synchronous_commit", found.synchronous_commit),
-        binary=options.flag("binary", default=found.binary),
-        streaming=options.flag("streaming", default=found.streaming, also_true="parallel"),
-        disable_on_error=options.flag("disable_on_error", default=found.disable_on_error),
+        synchronous_commit=options.text("synchronous_commit", subscription.synchronous_commit),
+        binary=options.flag("binary", default=subscription.binary),
+        streaming=options.flag("streaming", default=subscription.streaming, also_true="parallel"),
+        disable_on_error=options.flag("disable_on_error", default=subscription.disable_on_error),
     )
 
 
 def _publications(node: Node) -> tuple[str, ...]:
     names = strings(node["publication"])
-    for place, name in enumerate(names):
-        if name in names[:place]:
+    for position, name in enumerate(names):
+        if name in names[:position]:
             raise QueryError(f'publication name "{name}" used more than once', "42710")
     return tuple(names)
 
 
 async def create(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run CREATE SUBSCRIPTION, which also creates the slot on the source."""
-    name, options = node["subname"], _options(node, *_LASTING, *_AT_CREATION)
+    name, options = node["subname"], _options(node, *_LASTING, *_CREATE_ONLY_OPTIONS)
     connects = options.flag("connect", default=True)
     enabled, creates, copies = (options.flag(one, default=connects) for one in ("enabled", "create_slot", "copy_data"))
-    made = _with_options(Subscription(0, name, "", "", _publications(node), name, enabled=enabled), options)
+    subscription = _with_options(Subscription(0, name, "", "", _publications(node), name, enabled=enabled), options)
     for option, chosen in (("enabled", enabled), ("create_slot", creates), ("copy_data", copies)):
         if chosen and not connects:
             raise QueryError(f"connect = false and {option} = true are mutually exclusive options", "42601")
-        if chosen and made.slot is None and option != "copy_data":
+        if chosen and subscription.slot is None and option != "copy_data":
             raise QueryError(f"subscription with slot_name = NONE must also set {option} = false", "42601")
     if options.flag("two_phase", default=False):
         raise unsupported("a subscription with two_phase")
@@ -113,19 +113,19 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
     ddl = await _begin_ddl(session, prepared)
     if ddl.catalog.objects.named(Subscription, 0, name) is not None:
         raise QueryError(f'subscription "{name}" already exists', "42710")
-    made = await _with_connection(
-        session, replace(made, id=await ddl.new_oid(), owner=ddl.owner), node.get("conninfo", "")
+    subscription = await _with_connection(
+        session, replace(subscription, id=await ddl.new_oid(), owner=ddl.owner), node.get("conninfo", "")
     )
-    await ddl.put(made)
+    await ddl.put(subscription)
     if not connects:
-        later = "you will have to run ALTER SUBSCRIPTION ... REFRESH PUBLICATION to subscribe the tables"
-        session.notice("WARNING", "01000", f"tables were not subscribed, {later}")
+        advice = "you will have to run ALTER SUBSCRIPTION ... REFRESH PUBLICATION to subscribe the tables"
+        session.notice("WARNING", "01000", f"tables were not subscribed, {advice}")
         return Outcome("CREATE SUBSCRIPTION")
-    with closing(await Source.connect(session.instance, made)) as source:
-        await _subscribe_tables(session, made, source, copies=copies)
-        if creates and made.slot is not None:
-            await source.create_slot(made.slot)
-            ddl.notice(f'created replication slot "{made.slot}" on publisher')
+    with closing(await Source.connect(session.instance, subscription)) as source:
+        await _subscribe_tables(session, subscription, source, copies=copies)
+        if creates and subscription.slot is not None:
+            await source.create_slot(subscription.slot)
+            ddl.notice(f'created replication slot "{subscription.slot}" on publisher')
     return Outcome("CREATE SUBSCRIPTION")
 
 
@@ -183,17 +183,17 @@ async def alter(session: SessionState, node: Node, prepared: Prepared, params: S
     return Outcome("ALTER SUBSCRIPTION")
 
 
-def _changed_publications(found: Subscription, kind: str, names: tuple[str, ...]) -> tuple[str, ...]:
+def _changed_publications(subscription: Subscription, kind: str, names: tuple[str, ...]) -> tuple[str, ...]:
     for name in names:
-        if kind == "ADD_PUBLICATION" and name in found.publications:
-            raise QueryError(f'publication "{name}" is already in subscription "{found.name}"', "42710")
-        if kind == "DROP_PUBLICATION" and name not in found.publications:
-            raise QueryError(f'publication "{name}" is not in subscription "{found.name}"', "42P17")
+        if kind == "ADD_PUBLICATION" and name in subscription.publications:
+            raise QueryError(f'publication "{name}" is already in subscription "{subscription.name}"', "42710")
+        if kind == "DROP_PUBLICATION" and name not in subscription.publications:
+            raise QueryError(f'publication "{name}" is not in subscription "{subscription.name}"', "42P17")
     if kind != "DROP_PUBLICATION":
-        return names if kind == "SET_PUBLICATION" else found.publications + names
-    if len(names) == len(found.publications):
+        return names if kind == "SET_PUBLICATION" else subscription.publications + names
+    if len(names) == len(subscription.publications):
         raise QueryError("cannot drop all the publications from a subscription", "42P17")
-    return tuple(name for name in found.publications if name not in names)
+    return tuple(name for name in subscription.publications if name not in names)
 
 
 async def _refreshed(session: SessionState, found: Subscription, options: Options) -> Subscription:
@@ -205,13 +205,13 @@ async def _refreshed(session: SessionState, found: Subscription, options: Option
     return found
 
 
-async def _position_to_skip(session: SessionState, found: Subscription, text: str) -> int:
+async def _position_to_skip(session: SessionState, subscription: Subscription, text: str) -> int:
     """Check the position of ALTER SUBSCRIPTION ... SKIP, and return it, or 0 for NONE."""
     if text == "none":
         return 0
     if not LSN_FORM.fullmatch(text) or not lsn_of(text):
         raise QueryError(f"invalid WAL location (LSN): {text}", "22023")
-    applied = positions.decode_applied(await session.coordinator.read_latest(positions.applied_key(found.id)))
+    applied = positions.decode_applied(await session.coordinator.read_latest(positions.applied_key(subscription.id)))
     if lsn_of(text) < applied.position:
         message = f"skip WAL location (LSN {text}) must be greater than origin LSN {lsn_text(applied.position)}"
         raise QueryError(message, "22023")
@@ -221,32 +221,32 @@ async def _position_to_skip(session: SessionState, found: Subscription, text: st
 async def drop(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run DROP SUBSCRIPTION, which also drops the slot on the source."""
     ddl = await _begin_ddl(session, prepared)
-    found = dropped_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
-    if found is None:
+    subscription = dropped_object(ddl, [node["subname"]], Subscription, missing_ok=bool(node.get("missing_ok")))
+    if subscription is None:
         return Outcome("DROP SUBSCRIPTION")
     if session.access is not None:
-        session.access.require_owner(found)
-    if found.slot is not None:
+        session.access.require_owner(subscription)
+    if subscription.slot is not None:
         _refuse_in_block(session, "DROP SUBSCRIPTION")
-        with closing(await _connected_to_drop(session, found)) as source:
-            if found.enabled:  # the slot cannot be dropped while the worker holds it
-                await ddl.put(replace(found, enabled=False, version=found.version + 1))
+        with closing(await _connect_for_drop(session, subscription)) as source:
+            if subscription.enabled:  # the slot cannot be dropped while the worker holds it
+                await ddl.put(replace(subscription, enabled=False, version=subscription.version + 1))
                 await session.runner.commit()
                 ddl = await _begin_ddl(session, prepared)
-            if found.name == MOVE:
-                await source.drop_slot(comparison_slot(found.slot))
-            done = "dropped" if await source.drop_slot(found.slot) else "found no"
-            ddl.notice(f'{done} replication slot "{found.slot}" on publisher')
-    await ddl.remove(await altered_object(ddl, [found.name], Subscription))
-    tables = await positions.subscribed_tables(session.coordinator, found.id)
-    keys = [positions.applied_key(found.id), *(positions.subscribed_key(found.id, oid) for oid in tables)]
+            if subscription.name == MOVE:
+                await source.drop_slot(comparison_slot(subscription.slot))
+            done = "dropped" if await source.drop_slot(subscription.slot) else "found no"
+            ddl.notice(f'{done} replication slot "{subscription.slot}" on publisher')
+    await ddl.remove(await altered_object(ddl, [subscription.name], Subscription))
+    tables = await positions.subscribed_tables(session.coordinator, subscription.id)
+    keys = [positions.applied_key(subscription.id), *(positions.subscribed_key(subscription.id, oid) for oid in tables)]
     await put_locked(session.transaction(), dict.fromkeys(keys))
     return Outcome("DROP SUBSCRIPTION")
 
 
-async def _connected_to_drop(session: SessionState, found: Subscription) -> Source:
+async def _connect_for_drop(session: SessionState, subscription: Subscription) -> Source:
     try:
-        return await Source.connect(session.instance, found)
+        return await Source.connect(session.instance, subscription)
     except NetworkError as error:
         error.hint = (
             "Use ALTER SUBSCRIPTION ... DISABLE to disable the subscription, and then use"

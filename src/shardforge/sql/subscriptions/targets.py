@@ -26,7 +26,7 @@ from shardforge.sql.replication.pgoutput import DELETE, INSERT, UNCHANGED, UPDAT
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.stored.shown import Reader
-from shardforge.sql.subscriptions.lookups import Lookup, key_places, lookups
+from shardforge.sql.subscriptions.lookups import Lookup, key_positions, lookups
 from shardforge.sql.subscriptions.source import check_columns
 from shardforge.sql.types.registry import coercion, input_function, output_function
 from shardforge.sql.types.values import Array
@@ -35,7 +35,7 @@ type Key = tuple[Any, ...]
 type Column = tuple[str, str]
 """A column's name and type name, as written in a statement."""
 
-_PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))
+_ROW_ID_COLUMNS: Final = (("tableoid", "oid"), ("ctid", "tid"))
 """The columns that identify a row in a table without a key."""
 STATEMENTS_MAX: Final = 64
 """The maximum number of prepared statements per table. Each set of unchanged TOASTed values needs its own UPDATE."""
@@ -70,20 +70,20 @@ class Target:
         own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
         self._columns = [(quote_identifier(name), reader.type_name(own[name].type_oid)) for name in names]
         self._coercions = [
-            (place, coerce)
-            for place, sent in enumerate(relation.columns)
+            (position, coerce)
+            for position, sent in enumerate(relation.columns)
             if (sent.type_oid, sent.typmod) != (own[sent.name].type_oid, own[sent.name].typmod)
-            and (coerce := _as_stored(session, own[sent.name].type_oid, own[sent.name].typmod))
+            and (coerce := _typmod_coercion(session, own[sent.name].type_oid, own[sent.name].typmod))
         ]
         self._equals = {quote_identifier(name): _equality(reader, own[name].type_oid) for name in names}
-        self._written = [place for place, name in enumerate(names) if own[name].generated is None]
-        self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
-        self._is_named_by_all_values = relation.identity == "f"
+        self._written = [position for position, name in enumerate(names) if own[name].generated is None]
+        self._keys = [position for position, column in enumerate(relation.columns) if column.identifies]
+        self._has_full_identity = relation.identity == "f"
         """Whether the source identifies a row by all its values (REPLICA IDENTITY FULL)."""
         sent = [own[name].id for name in names]
-        if self._is_named_by_all_values:  # any local key finds the row efficiently
-            self._keys = key_places(table, sent)
-        self._lookups = lookups(reader, table, sent) if self._is_named_by_all_values and not self._keys else []
+        if self._has_full_identity:  # any local key finds the row efficiently
+            self._keys = key_positions(table, sent)
+        self._lookups = lookups(reader, table, sent) if self._has_full_identity and not self._keys else []
         self._types: dict[str, str] = {}
         for text, type_oid, _ in (term for lookup in self._lookups for term in lookup.terms):
             self._types[text], self._equals[text] = reader.type_name(type_oid), _equality(reader, type_oid)
@@ -100,21 +100,21 @@ class Target:
 
     def key_text(self, change: RowChange) -> str:
         """Format the key of a changed row for an error message."""
-        row, places = change.old or change.new or [], self._keys or self._written
-        values = ("null" if row[place] is None else str(row[place])[:100] for place in places)
-        return f"({', '.join(self._columns[place][0] for place in places)})=({', '.join(values)})"
+        row, positions = change.old or change.new or [], self._keys or self._written
+        values = ("null" if row[position] is None else str(row[position])[:100] for position in positions)
+        return f"({', '.join(self._columns[position][0] for position in positions)})=({', '.join(values)})"
 
     def _key(self, row: Values) -> Key:
-        return tuple([row[place] for place in self._keys])
+        return tuple([row[position] for position in self._keys])
 
     def _stored(self, row: Values | None) -> Values | None:
         """Round and pad a row as its local columns would, so that a search matches what an insert stored."""
         if row is None or not self._coercions:
             return row
         row = row.copy()
-        for place, coerce in self._coercions:
-            if isinstance(value := row[place], str):
-                row[place] = coerce(value)
+        for position, coerce in self._coercions:
+            if isinstance(value := row[position], str):
+                row[position] = coerce(value)
         return row
 
     # ---- gathering -------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class Target:
                 inserts[len(inserts)] = new
             return kind == INSERT
         key = self._key(old or new or [])
-        if self._is_named_by_all_values and old is not None and inserts.get(key, old) != old:
+        if self._has_full_identity and old is not None and inserts.get(key, old) != old:
             return False  # two source rows have this key, and the insert will report the conflict
         if new is None:
             if inserts.pop(key, None) is None:
@@ -153,12 +153,12 @@ class Target:
         self._deletes, self._updates, self._inserts = {}, {}, {}
         if deletes:
             await self._delete(list(deletes))
-        alike: dict[tuple[int, ...], list[Key]] = defaultdict(list)
+        rows_by_columns: dict[tuple[int, ...], list[Key]] = defaultdict(list)
         others = tuple([place for place in self._written if place not in self._keys])
         for key, row in updates.items():
             places = tuple([place for place in others if row[place] is not UNCHANGED]) if UNCHANGED in row else others
-            alike[places].append((*key, *[row[place] for place in places]))
-        for places, rows in alike.items():
+            rows_by_columns[places].append((*key, *[row[place] for place in places]))
+        for places, rows in rows_by_columns.items():
             if places:
                 await self._update(places, rows)
         if inserts:
@@ -175,18 +175,18 @@ class Target:
             return
         sent = {} if new is None else {place: new[place] for place in self._written if new[place] is not UNCHANGED}
         casts, count = _parameters([*found.columns, *self._columns_at(list(sent))]), len(found.key)
-        same = " AND ".join(self._same(casts[:count]) + found.conditions)
-        action = f"DELETE FROM {self.name}" if kind == DELETE else f"UPDATE {self.name} SET {_assigned(casts[count:])}"
+        matches = " AND ".join(self._equalities(casts[:count]) + found.conditions)
+        action = f"DELETE FROM {self.name}" if kind == DELETE else f"UPDATE {self.name} SET {_set_list(casts[count:])}"
         if sent or kind == DELETE:
-            _, changed = await self._execute(f"{action} WHERE {same}", [*found.key, *sent.values()])
+            _, changed = await self._execute(f"{action} WHERE {matches}", [*found.key, *sent.values()])
             self.missed[kind] += not changed
 
     # ---- statements ------------------------------------------------------------------------------
 
-    def _columns_at(self, places: Sequence[int]) -> list[Column]:
-        return [self._columns[place] for place in places]
+    def _columns_at(self, positions: Sequence[int]) -> list[Column]:
+        return [self._columns[position] for position in positions]
 
-    def _same(self, casts: Sequence[tuple[str, str]]) -> list[str]:
+    def _equalities(self, casts: Sequence[tuple[str, str]]) -> list[str]:
         return [f"{name} {self._equals.get(name, '=')} {cast}" for name, cast in casts]
 
     async def _search(self, old: Values | None, new: Values | None) -> _Search | None:
@@ -195,13 +195,13 @@ class Target:
             return _Search(self._columns_at(self._keys), list(self._key(old or new or [])), [])
         if old is None:
             raise QueryError(f'publisher did not send the replica identity of table "{self.relation.name}"', "55000")
-        found = await self._place_of(old, self._lookups)
+        found = await self._locate_row(old, self._lookups)
         plain = [lookup for lookup in self._lookups if not lookup.is_computed]
         # If nothing was found, retry without the computed lookups. An index expression uses its column's collation, so
         # its stored value can differ from the one computed from the replicated text.
-        return await self._place_of(old, plain) if found is None and plain != self._lookups else found
+        return await self._locate_row(old, plain) if found is None and plain != self._lookups else found
 
-    async def _narrowed(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
+    async def _index_search(self, old: Values, indexes: Sequence[Lookup]) -> _Search:
         """Return the conditions on a row that these indexes can use. The planner chooses among the indexes."""
         values: dict[str, Any] = {}
         conditions = []
@@ -225,30 +225,30 @@ class Target:
         rows, _ = await self._execute(text, old)
         return rows[0] if rows else None
 
-    async def _place_of(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
+    async def _locate_row(self, old: Values, indexes: Sequence[Lookup]) -> _Search | None:
         """Find a row by all its values, and return a search that identifies it by tableoid and ctid."""
-        columns, key, conditions = await self._narrowed(old, indexes)
+        columns, key, conditions = await self._index_search(old, indexes)
         casts = _parameters([*columns, *self._columns_at(self._written)])
-        same = self._same(casts[: len(key)]) + conditions
+        matches = self._equalities(casts[: len(key)]) + conditions
         # Compare as text, because some types have no equality operator.
-        same += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
-        text = f"SELECT tableoid::text, ctid::text FROM {self.name} t WHERE {' AND '.join(same) or 'true'} LIMIT 1"
-        rows, _ = await self._execute(text, [*key, *[old[place] for place in self._written]])
-        return _Search([*columns, *_PLACE], [*key, *rows[0]], conditions) if rows else None
+        matches += [f"t.{name}::text IS NOT DISTINCT FROM {cast}::text" for name, cast in casts[len(key) :]]
+        text = f"SELECT tableoid::text, ctid::text FROM {self.name} t WHERE {' AND '.join(matches) or 'true'} LIMIT 1"
+        rows, _ = await self._execute(text, [*key, *[old[position] for position in self._written]])
+        return _Search([*columns, *_ROW_ID_COLUMNS], [*key, *rows[0]], conditions) if rows else None
 
-    def _joined(self, count: int) -> str:
+    def _join_clauses(self, count: int) -> str:
         """Return the clauses that join the table to the parameter arrays, the first of which hold the keys."""
-        same = " AND ".join(f"t.{one}" for one in self._same(_casts(self._columns_at(self._keys))))
-        return f"{_arrays(count)} WHERE {same}"
+        matches = " AND ".join(f"t.{one}" for one in self._equalities(_casts(self._columns_at(self._keys))))
+        return f"{_arrays(count)} WHERE {matches}"
 
     async def _delete(self, keys: list[Key]) -> None:
-        count = await self._run(f"DELETE FROM {self.name} t USING {self._joined(len(self._keys))}", keys)
+        count = await self._run(f"DELETE FROM {self.name} t USING {self._join_clauses(len(self._keys))}", keys)
         self.missed[DELETE] += max(len(keys) - count, 0)
 
     async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
         """Update the columns at the positions `places`. Each row consists of its key followed by the new values."""
         casts = _casts(self._columns_at([*self._keys, *places]))
-        text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
+        text = f"UPDATE {self.name} t SET {_set_list(casts[len(self._keys) :])} FROM {self._join_clauses(len(casts))}"
         self.missed[UPDATE] += max(len(rows) - await self._run(text, rows), 0)
 
     async def _insert(self, rows: Collection[Values]) -> None:
@@ -263,8 +263,8 @@ class Target:
         text = (
             f"INSERT INTO {into} OVERRIDING SYSTEM VALUE SELECT {values} FROM {_arrays(len(casts))}{self._on_conflict}"
         )
-        whole = len(casts) == len(self._columns)
-        await self._run(text, rows if whole else [[row[place] for place in self._written] for row in rows])
+        writes_all_columns = len(casts) == len(self._columns)
+        await self._run(text, rows if writes_all_columns else [[row[place] for place in self._written] for row in rows])
 
     async def _run(self, text: str, rows: Collection[Sequence[Any]]) -> int:
         """Run a statement with one array parameter per column, and return the number of rows affected."""
@@ -282,7 +282,7 @@ class Target:
                 self._prepared.clear()
             prepared = self._prepared[text] = session.prepare_parsed(statement)
         if self._deferrable:
-            session.context().deferral.set_some(self._deferrable, deferred=True)
+            session.context().deferral.set_named(self._deferrable, deferred=True)
         found, tag = await session.fetch_all(await session.run(prepared, parameters))
         return found, int(tag.rpartition(" ")[2])
 
@@ -298,7 +298,7 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
     await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
 
 
-def _as_stored(session: Session, type_oid: int, typmod: int) -> Callable[[str], str] | None:
+def _typmod_coercion(session: Session, type_oid: int, typmod: int) -> Callable[[str], str] | None:
     """Return a function that coerces text as an assignment with this typmod would, or None if none is needed.
 
     An explicit cast would not do, because it truncates a value that is too long.
@@ -317,20 +317,20 @@ def _equality(reader: Reader, type_oid: int) -> str:
 
 def _casts(columns: Sequence[Column]) -> list[tuple[str, str]]:
     """Return the name of each column, and its value in the row `u` of `_arrays`."""
-    return [(name, f"u.c{place}::{type_name}") for place, (name, type_name) in enumerate(columns)]
+    return [(name, f"u.c{position}::{type_name}") for position, (name, type_name) in enumerate(columns)]
 
 
 def _parameters(columns: Sequence[Column]) -> list[tuple[str, str]]:
     """Return each column's name and its value as a scalar parameter, so that the planner expects a single row."""
-    return [(name, f"${place + 1}::text::{type_name}") for place, (name, type_name) in enumerate(columns)]
+    return [(name, f"${position + 1}::text::{type_name}") for position, (name, type_name) in enumerate(columns)]
 
 
-def _assigned(casts: Sequence[tuple[str, str]]) -> str:
+def _set_list(casts: Sequence[tuple[str, str]]) -> str:
     return ", ".join(f"{name} = {cast}" for name, cast in casts)
 
 
 def _arrays(count: int) -> str:
     """Return a FROM item `u` that unnests the parameters. Rows without columns are passed as one array of NULLs."""
     count = count or 1
-    arrays = ", ".join(f"${place + 1}::text[]" for place in range(count))
-    return f"unnest({arrays}) u ({', '.join(f'c{place}' for place in range(count))})"
+    arrays = ", ".join(f"${position + 1}::text[]" for position in range(count))
+    return f"unnest({arrays}) u ({', '.join(f'c{position}' for position in range(count))})"

@@ -41,7 +41,7 @@ from shardforge.txn.internal import transact
 
 BACKOFF: Final = Backoff(0.25, 5.0)
 """The initial and the maximum delay before a retry."""
-_PASSING: Final = ("08", "40", "53", "55P03", "57")
+_TRANSIENT_SQLSTATES: Final = ("08", "40", "53", "55P03", "57")
 """The SQLSTATEs of transient errors, which are unrelated to the changes being applied."""
 _SETTINGS: Final = {
     "session_replication_role": "replica",
@@ -67,20 +67,20 @@ def subscriptions_job(instance: Instance) -> Job:
         if any(change.kind in ("subscription", "database") for change in revision.changes) or not revision.changes:
             changed.set()
 
-    async def follow() -> None:
+    async def reconcile() -> None:
         await instance.knows_role.wait()
         if listen not in catalog.listeners:
             catalog.listeners.append(listen)
             instance.live.listeners.append(changed.set)
         changed.clear()
-        wanted = [
+        enabled = [
             (database.id, found)
             for database in catalog.databases()
             for found in catalog.current(database.name).objects
             if isinstance(found, Subscription) and found.enabled and instance.live.role is ClusterRole.PRIMARY
         ]
-        await cancel_all([workers.pop(old) for old in list(workers) if old not in wanted])
-        for one in wanted:
+        await cancel_all([workers.pop(old) for old in list(workers) if old not in enabled])
+        for one in enabled:
             if one not in workers:
                 workers[one] = instance.start(Worker(instance, *one).job())
 
@@ -90,7 +90,7 @@ def subscriptions_job(instance: Instance) -> Job:
             instance.live.listeners.remove(changed.set)
         await cancel_all([workers.pop(old) for old in list(workers)])
 
-    return Job("subscriptions", Lifetime.CONTROLLER, follow, changed.wait, at_once=True, end=end)
+    return Job("subscriptions", Lifetime.CONTROLLER, reconcile, changed.wait, at_once=True, end=end)
 
 
 class Worker:
@@ -111,14 +111,14 @@ class Worker:
     async def run(self) -> None:
         """Run until cancelled."""
         self._instance.attempts[self._subscription.id] = self._attempts
-        care = comparison_job(self._instance, self._subscription, self._session)
-        beside = [self._instance.start(care)] if self._subscription.name == MOVE else []
+        slot_job = comparison_job(self._instance, self._subscription, self._session)
+        side_tasks = [self._instance.start(slot_job)] if self._subscription.name == MOVE else []
         try:
-            await followed_by(self._attempt_again(), lambda: cancel_all(beside))
+            await followed_by(self._retry_loop(), lambda: cancel_all(side_tasks))
         finally:
             del self._instance.attempts[self._subscription.id]
 
-    async def _attempt_again(self) -> None:
+    async def _retry_loop(self) -> None:
         pause = BACKOFF.first
         while True:
             state = positions.Receiving(self._subscription.id)
@@ -138,7 +138,7 @@ class Worker:
         try:
             session = self._session()
             state.process_id = session.process_id
-            await followed_by(self._work(session), session.close)
+            await followed_by(self._replicate(session), session.close)
         except DatabaseError as error:
             return error
         except Exception as error:
@@ -156,17 +156,17 @@ class Worker:
         chosen = _SETTINGS | {"session_authorization": owner.name, "application_name": self._subscription.name}
         return Session(self._instance, user=owner.name, database=catalog.database.name, settings=Settings(chosen))
 
-    async def _work(self, session: Session) -> None:
+    async def _replicate(self, session: Session) -> None:
         instance, subscription = self._instance, self._subscription
         self._step = None
         while True:
             copied = await positions.subscribed_tables(session.coordinator, subscription.id)
             catalog = session.catalog
             found = [catalog.table_by_id(oid) for oid, position in copied.items() if position is None]
-            if not (waiting := {catalog.qualified_name(table): table for table in found if table is not None}):
+            if not (uncopied := {catalog.qualified_name(table): table for table in found if table is not None}):
                 break
             self._step = FirstCopy(instance, subscription, self._session)
-            await self._step.run(waiting)
+            await self._step.run(uncopied)
             await self._store_error(None)
         self._step = None
         with closing(await Source.connect(instance, subscription)) as source:
@@ -187,24 +187,24 @@ class Worker:
         that fails.
         """
         step, subscription = self._step, self._subscription
-        passing = error.sqlstate.startswith(_PASSING) or isinstance(error, NetworkError)
-        if isinstance(step, Applier) and not passing and step.transaction > self._careful_until:
+        transient = error.sqlstate.startswith(_TRANSIENT_SQLSTATES) or isinstance(error, NetworkError)
+        if isinstance(step, Applier) and not transient and step.transaction > self._careful_until:
             self._careful_until = step.transaction
             return False
         if error.sqlstate.startswith(("40", "57")) and not isinstance(error, NetworkError):
             log.info('subscription "%s" will retry: %s', subscription.name, error.message)
             return False
         self._attempts.errors += 1
-        stops = error.sqlstate.startswith("23") or (subscription.disable_on_error and not passing)
-        text = self._explained(error, stops=stops)
+        disables = error.sqlstate.startswith("23") or (subscription.disable_on_error and not transient)
+        text = self._describe_error(error, stops=disables)
         if text != self._logged_error:
-            log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if stops else "will retry", text)
+            log.warning('subscription "%s" %s: %s', subscription.name, "is stopped" if disables else "will retry", text)
             self._logged_error = text
         await self._store_error(text)
-        if stops:
+        if disables:
             session = self._session()
             await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
-        return stops
+        return disables
 
     async def _store_error(self, text: str | None) -> None:
         async def store(transaction: Transaction) -> None:
@@ -219,18 +219,18 @@ class Worker:
     def _name(self) -> str:
         return quote_identifier(self._subscription.name)
 
-    def _explained(self, error: DatabaseError, *, stops: bool) -> str:
+    def _describe_error(self, error: DatabaseError, *, stops: bool) -> str:
         """Return the error's text, with the table where it occurred and how to resolve it."""
-        step, said = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
+        step, text = self._step, " ".join(filter(None, (f"{error.message}.", error.detail, error.hint)))
         if isinstance(error, NetworkError):
-            return positions.NO_SOURCE + (f"{step.failed_at}: {said}" if step and step.failed_at else said)
+            return positions.NO_SOURCE + (f"{step.failed_at}: {text}" if step and step.failed_at else text)
         # A deferred check fails at commit, where only the error itself identifies the table.
-        if place := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
-            said = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {place}: {said}"
+        if location := (step and step.failed_at) or (error.table and f'table "{error.schema}.{error.table}"'):
+            text = f"{'conflict' if error.sqlstate.startswith('23') else 'error'} in {location}: {text}"
         if not stops:
-            return said
-        said += f" Fix or delete the conflicting local data, then run ALTER SUBSCRIPTION {self._name} ENABLE."
+            return text
+        text += f" Fix or delete the conflicting local data, then run ALTER SUBSCRIPTION {self._name} ENABLE."
         if isinstance(step, Applier):
             skip = f"ALTER SUBSCRIPTION {self._name} SKIP (lsn = '{lsn_text(step.transaction)}')"
-            said += f" To skip the whole transaction instead, first run {skip}."
-        return said
+            text += f" To skip the whole transaction instead, first run {skip}."
+        return text

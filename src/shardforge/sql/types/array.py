@@ -32,7 +32,7 @@ from shardforge.sql.types.base import (
     bad_binary,
     cut_short,
 )
-from shardforge.sql.types.tokens import behind_blanks
+from shardforge.sql.types.tokens import skip_blanks
 from shardforge.sql.types.values import Array
 
 MAX_DIMENSIONS = 6
@@ -89,7 +89,7 @@ class _Reader:
 
     def peek(self) -> str:
         if self.at < len(self.text) and self.text[self.at] in _SPACE:
-            self.at = behind_blanks(self.text, self.at)
+            self.at = skip_blanks(self.text, self.at)
         if self.at >= len(self.text):
             raise self.fail("Unexpected end of input.")
         return self.text[self.at]
@@ -169,22 +169,22 @@ class _Reader:
 
     def unquoted(self) -> str | None:
         value = ""
-        keep = 0
+        value_end = 0
         escaped = False
         while True:
             plain, char = self.run(_UNQUOTED[self.delimiter])
-            if solid := len(plain.rstrip(_SPACE)):
-                keep = len(value) + solid
+            if trimmed_length := len(plain.rstrip(_SPACE)):
+                value_end = len(value) + trimmed_length
             value += plain
             if char in ("}", self.delimiter):
-                return None if not escaped and keep == 4 and value[:4].upper() == "NULL" else value[:keep]
+                return None if not escaped and value_end == 4 and value[:4].upper() == "NULL" else value[:value_end]
             if char == '"':
                 raise self.fail("Unexpected array element.")
             if char == "{":
                 raise self.fail('Unexpected "{" character.')
             if char == "\\":
                 value += self.escaped()
-                keep, escaped = len(value), True
+                value_end, escaped = len(value), True
             yield_point()
 
 
@@ -193,7 +193,7 @@ _DIMENSION = re.compile(r"\[\s*([+-]?\d*)\s*(?::\s*([+-]?\d*)\s*)?", re.ASCII)
 
 def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
     """Parse explicit bounds such as [2:3][0:1]=, and return them with the position after them."""
-    at = behind_blanks(text, 0)
+    at = skip_blanks(text, 0)
     bounds: list[tuple[int, int]] = []
     while text.startswith("[", at):
         if len(bounds) >= MAX_DIMENSIONS:
@@ -211,14 +211,14 @@ def _read_bounds(text: str) -> tuple[list[tuple[int, int]], int]:
         if upper < lower:
             raise subscript_error("upper bound cannot be less than lower bound")
         bounds.append((lower, upper))
-        at = behind_blanks(text, match.end() + 1)
+        at = skip_blanks(text, match.end() + 1)
     if not bounds:
         if not text.startswith("{", at):
             raise _malformed(text, 'Array value must start with "{" or dimension information.')
         return [], at
     if not text.startswith("=", at):
         raise _malformed(text, 'Missing "=" after array dimensions.')
-    at = behind_blanks(text, at + 1)
+    at = skip_blanks(text, at + 1)
     if not text.startswith("{", at):
         raise _malformed(text, 'Array contents must start with "{".')
     return bounds, at
@@ -236,8 +236,8 @@ def _plain_items(text: str, element: Input) -> Iterator[list[Any]]:
         end = last if end < 0 else end
         if end - start > 2 * _READ_AT_ONCE or _PLAIN.fullmatch(text, start, end) is None:
             raise _NotPlainError
-        for some in parts(text[start:end].split(",")):
-            yield [None if item.upper() == "NULL" else element(item) for item in some]
+        for batch in parts(text[start:end].split(",")):
+            yield [None if item.upper() == "NULL" else element(item) for item in batch]
         start = end + 1
 
 
@@ -249,7 +249,7 @@ def parse_array(text: str, element: Input, delimiter: str = ",") -> Array:
     bounds, at = _read_bounds(text)
     reader = _Reader(text, at, delimiter)
     reader.level(0)
-    if behind_blanks(text, reader.at) < len(text):
+    if skip_blanks(text, reader.at) < len(text):
         raise _malformed(text, "Junk after closing right brace.")
     dims = tuple(reader.dims)
     if bounds and tuple(upper - lower + 1 for lower, upper in bounds) != dims:
@@ -354,9 +354,9 @@ def _send(array_type: SqlType, send_element: Send) -> Callable[[Array], bytes]:
     def send(value: Array) -> bytes:
         pieces = [struct.pack(">iiI", len(value.dims), None in value.elements, array_type.element)]
         pieces += [struct.pack(">ii", *shape) for shape in zip(value.dims, value.lower, strict=True)]
-        for some in sliced.slices(value.elements, CHUNK):
+        for batch in sliced.slices(value.elements, CHUNK):
             sent: list[bytes] = []
-            for item in each(some):
+            for item in each(batch):
                 data = b"" if item is None else send_element(item)
                 sent += struct.pack(">i", -1 if item is None else len(data)), data
             pieces.append(sliced.joined(sent))

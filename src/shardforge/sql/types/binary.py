@@ -22,15 +22,15 @@ _UUID = re.compile(r"\{?(?:[0-9a-fA-F]{4}-?){7}[0-9a-fA-F]{4}\}?")
 
 def decode_hex(text: str, begin: int = 0) -> bytes:
     """Decode pairs of hex digits starting at `begin`, allowing blanks between pairs. Raises: 22023."""
-    found: list[bytes] = []
+    chunks: list[bytes] = []
     try:
         for start in range(begin, len(text), 2 * sliced.PIECE):
-            found.append(bytes.fromhex(text[start : start + 2 * sliced.PIECE]))
+            chunks.append(bytes.fromhex(text[start : start + 2 * sliced.PIECE]))
             yield_point()
     except ValueError:
-        found = []
-    if 2 * sum(map(len, found)) == len(text) - begin:  # fromhex skips more kinds of white space than are allowed
-        return found[0] if len(found) == 1 else sliced.joined(found)
+        chunks = []
+    if 2 * sum(map(len, chunks)) == len(text) - begin:  # fromhex skips more kinds of white space than are allowed
+        return chunks[0] if len(chunks) == 1 else sliced.joined(chunks)
     out = bytearray()
     for matched in _WORD.finditer(text, begin):
         word = matched[0].strip(" \t\n\r")
@@ -56,19 +56,19 @@ def decode_escaped(text: str) -> bytes:
         raise QueryError("invalid input syntax for type bytea", "22P02")
 
     data = sliced.encoded(text)
-    found: list[bytes] = []
+    chunks: list[bytes] = []
     start = 0
     while len(data) - start > sliced.SMALL:
         piece = data[start : start + sliced.SMALL]
-        cut_off = piece.find(b"\\", -3)
-        if cut_off >= 0:  # end the chunk before the escape that contains this backslash
-            run = cut_off - len(piece[:cut_off].rstrip(b"\\"))
-            piece = piece[: cut_off - run % 2]
-        found.append(_ESCAPE.sub(replace, piece))
+        backslash_at = piece.find(b"\\", -3)
+        if backslash_at >= 0:  # end the chunk before the escape that contains this backslash
+            run = backslash_at - len(piece[:backslash_at].rstrip(b"\\"))
+            piece = piece[: backslash_at - run % 2]
+        chunks.append(_ESCAPE.sub(replace, piece))
         start += len(piece)
         yield_point()
     last = _ESCAPE.sub(replace, data[start:])
-    return sliced.joined([*found, last]) if found else last
+    return sliced.joined([*chunks, last]) if chunks else last
 
 
 def encode_escaped(value: bytes, escapes: Mapping[int, str] = _ESCAPES) -> str:

@@ -79,8 +79,8 @@ _DAY: Final = 86_400_000_000
 _FIRST_DAY: Final = -730_119
 _LAST_DAY: Final = 2_921_939
 """`_FIRST_DAY` to `_LAST_DAY` span the years 1 to 9999, in days since 2000."""
-_DAYS_KEPT: Final = 20_000
-_CHANGING: Final = 1 << 40
+_CACHED_DAYS_MAX: Final = 20_000
+_VARIABLE_OFFSET: Final = 1 << 40
 """A sentinel offset for a zone or a day whose UTC offset is not constant."""
 _DIGITS_MAX: Final = 1000
 
@@ -95,24 +95,24 @@ class Offsets:
     def __init__(self, setting: str) -> None:
         self._zone = session_zone(setting)
         fixed = self._zone.fixed_offset
-        self._fixed: i64 = _CHANGING if fixed is None else fixed
+        self._fixed: i64 = _VARIABLE_OFFSET if fixed is None else fixed
         self._days: dict[int, int] | None = {} if self._zone.name.lower() in zone_names() else None
         """The cache by day, or None for a POSIX specification, which unlike a tz zone may change twice in a day."""
 
     def at(self, micros: i64) -> i64:
         """Return the offset in seconds east of UTC at a timestamp."""
-        if self._fixed != _CHANGING:
+        if self._fixed != _VARIABLE_OFFSET:
             return self._fixed
         days = self._days
         if days is not None:
             day: int = micros // _DAY
             found = days.get(day)
             if found is None:
-                if len(days) >= _DAYS_KEPT:
+                if len(days) >= _CACHED_DAYS_MAX:
                     days.clear()
                 first = self._zone.offset_at(day * _DAY)
-                found = days[day] = first if first == self._zone.offset_at((day + 1) * _DAY - 1) else _CHANGING
-            if found != _CHANGING:
+                found = days[day] = first if first == self._zone.offset_at((day + 1) * _DAY - 1) else _VARIABLE_OFFSET
+            if found != _VARIABLE_OFFSET:
                 return found
         return self._zone.offset_at(micros)
 
@@ -151,8 +151,8 @@ def _integer(out: BytesWriter, value: i64) -> bool:
     return True
 
 
-def _two(out: BytesWriter, before: u8, value: i64) -> None:
-    out.append(before)
+def _two_digits(out: BytesWriter, prefix: u8, value: i64) -> None:
+    out.append(prefix)
     out.append(u8(48 + value // 10))
     out.append(u8(48 + value % 10))
 
@@ -170,8 +170,8 @@ def _date(out: BytesWriter, days: i64) -> bool:
     day -= 365 * year + year // 4 - year // 100
     month = (5 * day + 2) // 153
     _digits(out, year + days // 146_097 * 400 + (1 if month >= 10 else 0), 4)
-    _two(out, 45, month + 3 if month < 10 else month - 9)
-    _two(out, 45, day - (153 * month + 2) // 5 + 1)
+    _two_digits(out, 45, month + 3 if month < 10 else month - 9)
+    _two_digits(out, 45, day - (153 * month + 2) // 5 + 1)
     return True
 
 
@@ -185,9 +185,9 @@ def _timestamp(out: BytesWriter, value: i64, offsets: Offsets | None, json: bool
         return False
     micros = value % _DAY
     seconds, fraction = micros // 1_000_000, micros % 1_000_000
-    _two(out, 84 if json else 32, seconds // 3600)
-    _two(out, 58, seconds // 60 % 60)
-    _two(out, 58, seconds % 60)
+    _two_digits(out, 84 if json else 32, seconds // 3600)
+    _two_digits(out, 58, seconds // 60 % 60)
+    _two_digits(out, 58, seconds % 60)
     if fraction:
         count: i64 = 6
         while not fraction % 10:
@@ -199,11 +199,11 @@ def _timestamp(out: BytesWriter, value: i64, offsets: Offsets | None, json: bool
         sign: u8 = 43
         if east < 0:
             sign, east = 45, -east
-        _two(out, sign, east // 3600)
+        _two_digits(out, sign, east // 3600)
         if json or east % 3600:
-            _two(out, 58, east // 60 % 60)
+            _two_digits(out, 58, east // 60 % 60)
         if east % 60:
-            _two(out, 58, east % 60)
+            _two_digits(out, 58, east % 60)
     return True
 
 
@@ -214,8 +214,8 @@ def json_timestamp(value: i64, offsets: Offsets | None) -> str | None:
 
 
 def _hexadecimal(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
-    for place in range(at, end):
-        byte: i64 = data[place]
+    for position in range(at, end):
+        byte: i64 = data[position]
         high, low = byte >> 4, byte & 15
         out.append(u8(high + (48 if high < 10 else 87)))
         out.append(u8(low + (48 if low < 10 else 87)))
@@ -223,9 +223,9 @@ def _hexadecimal(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
 
 def _uuid(out: BytesWriter, data: bytes, at: i64) -> None:
     _hexadecimal(out, data, at, at + 4)
-    for place in range(at + 4, at + 12, 2):
+    for position in range(at + 4, at + 12, 2):
         out.append(45)
-        _hexadecimal(out, data, place, place + 2)
+        _hexadecimal(out, data, position, position + 2)
     _hexadecimal(out, data, at + 12, at + 16)
 
 
@@ -244,19 +244,19 @@ def _copy(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
 def _quoted_element(out: BytesWriter, data: bytes, at: i64, end: i64) -> bool:
     """Write a text as an array element, quoting it if necessary."""
     quoted = at == end or (end - at == 4 and data[at:end].upper() == b"NULL")
-    unsure = False
-    for place in range(at, end):
-        byte: i64 = data[place]
+    needs_fallback = False
+    for position in range(at, end):
+        byte: i64 = data[position]
         if byte == 32 or byte == 34 or byte == 44 or byte == 92 or byte == 123 or byte == 125:
             quoted = True
         elif byte < 32 or byte == 0xC2 or 0xE1 <= byte <= 0xE3:  # some of these characters are white space
-            unsure = True
+            needs_fallback = True
     if not quoted:
         _copy(out, data, at, end)
-        return not unsure
+        return not needs_fallback
     out.append(34)
-    for place in range(at, end):
-        byte = data[place]
+    for position in range(at, end):
+        byte = data[position]
         if byte == 34 or byte == 92:
             out.append(92)
         out.append(u8(byte))
@@ -269,8 +269,8 @@ def _quoted_element(out: BytesWriter, data: bytes, at: i64, end: i64) -> bool:
 
 def _is_plain_number(data: bytes, at: i64, end: i64) -> bool:
     """Whether a stored numeric is finite, and has no exponent."""
-    for place in range(at, end):
-        if data[place] > 57:
+    for position in range(at, end):
+        if data[position] > 57:
             return False
     return end - at <= _DIGITS_MAX
 
@@ -281,13 +281,13 @@ def _binary_numeric(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
     if negative:
         at += 1
     point, first, last = end, end, at - 1
-    for place in range(at, end):
-        if data[place] == 46:
-            point = place
-        elif data[place] != 48:
+    for position in range(at, end):
+        if data[position] == 46:
+            point = position
+        elif data[position] != 48:
             if first == end:
-                first = place
-            last = place
+                first = position
+            last = position
     high: i64 = 0
     low: i64 = 1
     if first < end:
@@ -300,8 +300,8 @@ def _binary_numeric(out: BytesWriter, data: bytes, at: i64, end: i64) -> None:
     power = 4 * high + 3
     group: i64 = 0
     while power >= 4 * low:
-        place = point - power - (1 if power >= 0 else 0)
-        group = group * 10 + (i64(data[place]) - 48 if at <= place < end else 0)
+        position = point - power - (1 if power >= 0 else 0)
+        group = group * 10 + (i64(data[position]) - 48 if at <= position < end else 0)
         if not power & 3:
             write_i16_be(out, i16(group))
             group = 0
@@ -431,14 +431,14 @@ class CellWriter:
             end = start + width if width else body + i64(read_i32_le(data, at + 10 + 4 * number))
             if number and not self._binary:
                 out.append(44)
-            if not element._in_array(out, data, start, end):
+            if not element._array_element(out, data, start, end):
                 return False
             start = end
         if not self._binary:
             out.append(125)
         return True
 
-    def _in_array(self, out: BytesWriter, data: bytes, at: i64, end: i64) -> bool:
+    def _array_element(self, out: BytesWriter, data: bytes, at: i64, end: i64) -> bool:
         if self._binary:
             head: i64 = len(out)
             write_i32_be(out, 0)

@@ -141,7 +141,7 @@ def _translation(encoding: str, *, reading: bool) -> dict[int, int]:
     return str.maketrans(python, ours) if reading else str.maketrans(ours, python)
 
 
-def _shown(data: bytes) -> str:
+def _hex_bytes(data: bytes) -> str:
     return " ".join(f"0x{byte:02x}" for byte in data)
 
 
@@ -163,17 +163,17 @@ def _character_length(encoding: str, data: bytes) -> int:
     return 1
 
 
-def not_text(encoding: str, data: bytes) -> QueryError:
+def invalid_byte_sequence(encoding: str, data: bytes) -> QueryError:
     """Build the error (22021) for bytes that do not start a valid character in `encoding`."""
     wrong = data[: _character_length(encoding, data)]
     name = UTF8 if encoding in _AS_UTF8 else encoding
-    return QueryError(f'invalid byte sequence for encoding "{name}": {_shown(wrong)}', "22021")
+    return QueryError(f'invalid byte sequence for encoding "{name}": {_hex_bytes(wrong)}', "22021")
 
 
 def _undecodable(encoding: str, data: bytes) -> QueryError:
     if data[0] == 0 or encoding in _AS_UTF8 or len(data) < _character_length(encoding, data):
-        return not_text(encoding, data)
-    wrong = _shown(data[: _character_length(encoding, data)])
+        return invalid_byte_sequence(encoding, data)
+    wrong = _hex_bytes(data[: _character_length(encoding, data)])
     return QueryError(
         f'character with byte sequence {wrong} in encoding "{encoding}" has no equivalent in encoding "UTF8"', "22P05"
     )
@@ -187,7 +187,7 @@ def decode(data: bytes, encoding: str = UTF8) -> str:
         wrong: bytes = error.object
         raise _undecodable(encoding, wrong[error.start : error.start + CHARACTER_BYTES_MAX]) from None
     if text.find("\0") >= 0:
-        raise not_text(encoding, b"\0")
+        raise invalid_byte_sequence(encoding, b"\0")
     return translated(text, _translation(encoding, reading=True)) if encoding in _DIFFERENT else text
 
 
@@ -222,7 +222,7 @@ def _encoded(text: str, codec: str) -> bytes:
     return joined(found)
 
 
-def encode_anyhow(text: str, encoding: str) -> bytes:
+def encode_lossy(text: str, encoding: str) -> bytes:
     """Encode text to bytes, substituting a question mark for characters that `encoding` cannot represent."""
     return text.encode(_codec(encoding), "replace")
 
@@ -240,7 +240,7 @@ def text_sender(settings: TypeSettings) -> Callable[[str], bytes]:
 
 
 def _refuse_character(character: str, encoding: str) -> NoReturn:
-    shown = _shown(character.encode("utf-8", "surrogatepass"))
+    shown = _hex_bytes(character.encode("utf-8", "surrogatepass"))
     raise QueryError(
         f'character with byte sequence {shown} in encoding "UTF8" has no equivalent in encoding "{encoding}"', "22P05"
     )
@@ -261,11 +261,11 @@ class Decoder:
         try:
             text = self._decoder.decode(data, final)
         except UnicodeDecodeError as error:
-            held: bytes = error.object
-            text = held[: error.start].decode(_codec(self._encoding))
-            self.failure = _undecodable(self._encoding, held[error.start :])
+            buffered: bytes = error.object
+            text = buffered[: error.start].decode(_codec(self._encoding))
+            self.failure = _undecodable(self._encoding, buffered[error.start :])
         end = text.find("\0")
         if end >= 0:
             text = text[:end]
-            self.failure = not_text(self._encoding, b"\0")
+            self.failure = invalid_byte_sequence(self._encoding, b"\0")
         return text.translate(_translation(self._encoding, reading=True)) if self._encoding in _DIFFERENT else text

@@ -83,7 +83,7 @@ def _special(value: float) -> str:
     return "Infinity" if value > 0 else "-Infinity"
 
 
-def _between(text: str, value: float, digits: int) -> bool:
+def _is_halfway(text: str, value: float, digits: int) -> bool:
     """Whether `text` lies exactly halfway between two floats with `digits` mantissa bits.
 
     PostgreSQL's printer avoids such output. It can only occur for integers too large for the mantissa, because no other
@@ -96,23 +96,23 @@ def _between(text: str, value: float, digits: int) -> bool:
     return 2 * abs(int(Decimal(text)) - int(value)) == ulp
 
 
-def _inside(value: float, digits: int, read: Callable[[str], float], precisions: tuple[int, ...]) -> str:
+def _shortest_non_halfway(value: float, digits: int, read: Callable[[str], float], precisions: tuple[int, ...]) -> str:
     """Return the closest of the shortest decimals that round-trip to `value` and are not halfway cases."""
     for precision in precisions:
         mantissa, _, exponent = f"{value:.{precision}e}".partition("e")
         unit = Decimal((0, (1,), -precision))
-        around = [f"{Decimal(mantissa) + step * unit}e{int(exponent):+03d}" for step in (0, -1, 1)]
-        inside = [text for text in around if read(text) == value and not _between(text, value, digits)]
-        if inside:
-            return min(inside, key=lambda text: abs(int(Decimal(text)) - int(value)))
+        candidates = [f"{Decimal(mantissa) + step * unit}e{int(exponent):+03d}" for step in (0, -1, 1)]
+        valid = [text for text in candidates if read(text) == value and not _is_halfway(text, value, digits)]
+        if valid:
+            return min(valid, key=lambda text: abs(int(Decimal(text)) - int(value)))
     raise AssertionError("the longest form always reads back")
 
 
 def format_float8(value: float) -> str:
     """float8out with extra_float_digits above zero."""
     text = repr(value)
-    if abs(value) > 9007199254740992.0 and math.isfinite(value) and _between(text, value, 53):
-        return _inside(value, 53, float, (15, 16))
+    if abs(value) > 9007199254740992.0 and math.isfinite(value) and _is_halfway(text, value, 53):
+        return _shortest_non_halfway(value, 53, float, (15, 16))
     if text.endswith(".0"):
         # repr switches to exponent form at 1e16, and PostgreSQL at 1e15.
         return _exponential(text[:-2]) if len(text) > 17 and abs(value) >= 1e15 else text[:-2]
@@ -152,8 +152,8 @@ def format_float4(value: float) -> str:
             text = f"{Decimal(head) + unit}e{tail}"
             if single(float(text)) != value:
                 continue
-        if _between(text, value, 24):
-            text = _inside(value, 24, lambda text: single(float(text)), (6, 7, 8))
+        if _is_halfway(text, value, 24):
+            text = _shortest_non_halfway(value, 24, lambda text: single(float(text)), (6, 7, 8))
         break
     mantissa, _, exponent_text = text.partition("e")
     exponent = int(exponent_text)

@@ -341,24 +341,24 @@ def _path_text(path: Path, number: Output) -> str:
 
 _HEAD: Final = struct.Struct("!i")
 _PAIR: Final = struct.Struct("!2d")
-_three: Final = unpacker("!3d")
-_four: Final = unpacker("!4d")
+_unpack_three: Final = unpacker("!3d")
+_unpack_four: Final = unpacker("!4d")
 _pack_three: Final = struct.Struct("!3d").pack
 _pack_four: Final = struct.Struct("!4d").pack
 
 
 def _receive_two(data: bytes) -> tuple[Point, Point]:
-    x, y, other_x, other_y = _four(data)
+    x, y, other_x, other_y = _unpack_four(data)
     return (x, y), (other_x, other_y)
 
 
 def _receive_line(data: bytes) -> Line:
-    a, b, c = _three(data)
+    a, b, c = _unpack_three(data)
     return _checked_line((a, b, c), "22P03")
 
 
 def _receive_circle(data: bytes) -> Circle:
-    x, y, radius = _three(data)
+    x, y, radius = _unpack_three(data)
     if radius < 0:
         raise bad_binary('invalid radius in external "circle" value')
     return (x, y), radius

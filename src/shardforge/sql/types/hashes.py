@@ -13,7 +13,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_point
 
-HASHED_AT_ONCE = 12 * 200
+BYTES_PER_YIELD = 12 * 200
 """The bytes hashed between two yields: a whole number of rounds."""
 _MASK = 0xFFFFFFFF
 MASK_64: Final = (1 << 64) - 1
@@ -22,17 +22,17 @@ _WORDS: Final = frozenset(("int2", "int4", "date", "oid", "bool"))
 _LONG_WORDS: Final = frozenset(("int8", "timestamp", "time"))
 
 
-def _turned(value: int, bits: int) -> int:
+def _rotate_left(value: int, bits: int) -> int:
     return (value << bits | value >> (32 - bits)) & _MASK
 
 
 def _mixed(a: int, b: int, c: int) -> tuple[int, int, int]:
     for first, second, third in ((4, 6, 8), (16, 19, 4)):
-        a = (a - c & _MASK) ^ _turned(c, first)
+        a = (a - c & _MASK) ^ _rotate_left(c, first)
         c = c + b & _MASK
-        b = (b - a & _MASK) ^ _turned(a, second)
+        b = (b - a & _MASK) ^ _rotate_left(a, second)
         a = a + c & _MASK
-        c = (c - b & _MASK) ^ _turned(b, third)
+        c = (c - b & _MASK) ^ _rotate_left(b, third)
         b = b + a & _MASK
     return a, b, c
 
@@ -48,18 +48,18 @@ def hash_bytes(data: bytes, seed: int = 0) -> int:
         b = b + int.from_bytes(data[at + 4 : at + 8], "little") & _MASK
         c = c + int.from_bytes(data[at + 8 : at + 12], "little") & _MASK
         a, b, c = _mixed(a, b, c)
-        if at and not at % HASHED_AT_ONCE:
+        if at and not at % BYTES_PER_YIELD:
             yield_point()
     a = a + int.from_bytes(data[whole : whole + 4], "little") & _MASK
     b = b + int.from_bytes(data[whole + 4 : whole + 8], "little") & _MASK
     c = c + (int.from_bytes(data[whole + 8 :], "little") << 8) & _MASK  # the low byte is reserved for the length
-    c = (c ^ b) - _turned(b, 14) & _MASK
-    a = (a ^ c) - _turned(c, 11) & _MASK
-    b = (b ^ a) - _turned(a, 25) & _MASK
-    c = (c ^ b) - _turned(b, 16) & _MASK
-    a = (a ^ c) - _turned(c, 4) & _MASK
-    b = (b ^ a) - _turned(a, 14) & _MASK
-    c = (c ^ b) - _turned(b, 24) & _MASK
+    c = (c ^ b) - _rotate_left(b, 14) & _MASK
+    a = (a ^ c) - _rotate_left(c, 11) & _MASK
+    b = (b ^ a) - _rotate_left(a, 25) & _MASK
+    c = (c ^ b) - _rotate_left(b, 16) & _MASK
+    a = (a ^ c) - _rotate_left(c, 4) & _MASK
+    b = (b ^ a) - _rotate_left(a, 14) & _MASK
+    c = (c ^ b) - _rotate_left(b, 24) & _MASK
     return b << 32 | c
 
 
@@ -104,18 +104,18 @@ def _value_hash(value: Any, oid: int) -> int:
     return found
 
 
-def partition_hash(values: Sequence[Any], types: Sequence[int], given: Mapping[int, int | None]) -> int:
+def partition_hash(values: Sequence[Any], types: Sequence[int], precomputed: Mapping[int, int | None]) -> int:
     """PostgreSQL's hash of a partition key, so that dumped rows restore into their original partitions.
 
-    `given` maps key positions to hashes that user-defined functions have already computed.
+    `precomputed` maps key positions to hashes that user-defined functions have already computed.
 
     Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (compute_partition_hash_value).
     """
-    found = 0
-    for place, oid in enumerate(types):
-        if values[place] is not None:
-            part = given[place] if place in given else _value_hash(values[place], oid)
+    combined = 0
+    for position, oid in enumerate(types):
+        if values[position] is not None:
+            part = precomputed[position] if position in precomputed else _value_hash(values[position], oid)
             if part is None:
                 raise QueryError("the hash function of a partition key returned NULL", "39004")
-            found ^= part + 0x49A0F4DD15E5A8E3 + (found << 54) + (found >> 7) & MASK_64
-    return found
+            combined ^= part + 0x49A0F4DD15E5A8E3 + (combined << 54) + (combined >> 7) & MASK_64
+    return combined

@@ -116,7 +116,7 @@ def is_digits(text: str) -> bool:
     return bool(text) and sliced.run_end(_DIGITS, text, 0) == len(text)
 
 
-def written_oid(text: str) -> int | None:
+def parse_numeric_oid(text: str) -> int | None:
     """Parse a numeric oid, or "-" (no object) as 0. Returns None for a name. Raises: 22003."""
     if text == "-":
         return 0
@@ -130,8 +130,8 @@ def regproc_text(oid: int) -> str:
     proc = pgdata.proc_by_oid(oid)
     if proc is None:
         return "-" if oid == 0 else str(oid)
-    alone = len(pgdata.procs_named(proc.proname)) == 1
-    return proc.proname if alone else f"pg_catalog.{proc.proname}"
+    is_unique = len(pgdata.procs_named(proc.proname)) == 1
+    return proc.proname if is_unique else f"pg_catalog.{proc.proname}"
 
 
 def regprocedure_text(oid: int) -> str:
@@ -149,8 +149,8 @@ def regoper_text(oid: int) -> str:
     operator = pgdata.operator_by_oid(oid)
     if operator is None:
         return str(oid)
-    alone = len(pgdata.operators_named(operator.oprname)) == 1
-    return operator.oprname if alone else f"pg_catalog.{operator.oprname}"
+    is_unique = len(pgdata.operators_named(operator.oprname)) == 1
+    return operator.oprname if is_unique else f"pg_catalog.{operator.oprname}"
 
 
 def regoperator_text(oid: int) -> str:

@@ -165,10 +165,10 @@ def address_text(value: bytes) -> str:
     zeros = max(_ZEROS.findall(text), key=len, default="")
     if not zeros:
         return text[1:-1]
-    before, _, behind = text.partition(zeros)
+    before, _, after = text.partition(zeros)
     if not before and (len(zeros) == len(":0" * 6 + ":") or text.startswith(":0" * 5 + ":ffff:")):
         return f"::{'ffff:' * bool(value[-5])}{_dotted(value)}"
-    return f"{before[1:]}::{behind[:-1]}"
+    return f"{before[1:]}::{after[:-1]}"
 
 
 def _dotted(value: bytes) -> str:

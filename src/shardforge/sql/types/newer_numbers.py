@@ -32,7 +32,7 @@ def by_version(parse: Input) -> Callable[[TypeSettings], Input]:
         try:
             return parse(text)
         except QueryError:
-            plain = _plain(text)
+            plain = _to_decimal_text(text)
             if plain is None:
                 raise
         try:
@@ -43,7 +43,7 @@ def by_version(parse: Input) -> Callable[[TypeSettings], Input]:
     return lambda settings: parse_newer if reported_version(settings) >= _SINCE else parse
 
 
-def _plain(text: str) -> str | None:
+def _to_decimal_text(text: str) -> str | None:
     """Rewrite a number in decimal digits without underscores. Returns None if the text is not a number."""
     if len(text) > _LENGTH_MAX:
         return None

@@ -27,7 +27,7 @@ from shardforge.sql.types.datetime.calendar import DATE_INFINITY, DATE_MINUS_INF
 from shardforge.sql.types.json.long_trees import MANY, LongList, list_of
 from shardforge.sql.types.record import doubly_escaped
 from shardforge.sql.types.registry import codec
-from shardforge.sql.types.tokens import TokenPattern, behind_blanks
+from shardforge.sql.types.tokens import TokenPattern, skip_blanks
 from shardforge.sql.types.values import Multirange, Range
 
 EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
@@ -59,7 +59,7 @@ def _next_day(value: int) -> int:
     return value + 1
 
 
-_FOLLOWING: Final[dict[int, Callable[[int], int]]] = {
+_SUCCESSORS: Final[dict[int, Callable[[int], int]]] = {
     3904: _next_integer(32, "integer"),
     3926: _next_integer(64, "bigint"),
     3912: _next_day,
@@ -67,7 +67,7 @@ _FOLLOWING: Final[dict[int, Callable[[int], int]]] = {
 """The successor function of each discrete range type."""
 
 
-def _itself(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
@@ -76,8 +76,8 @@ class Bounds:
 
     def __init__(self, range_oid: int) -> None:
         self.subtype = subtype_of(range_oid)
-        self.key: Callable[[Any], Any] = codec(self.subtype).sort_key or _itself
-        self._following = _FOLLOWING.get(range_oid)
+        self.key: Callable[[Any], Any] = codec(self.subtype).sort_key or _identity
+        self._successor = _SUCCESSORS.get(range_oid)
 
     def make(self, lower: Any, upper: Any, *, lower_inc: bool, upper_inc: bool) -> Range:
         """Build a canonical range. A bound of None is infinite. Raises: 22000, 22003 and 22008."""
@@ -87,12 +87,12 @@ class Bounds:
                 raise QueryError("range lower bound must be less than or equal to range upper bound", "22000")
             if first == last and not (lower_inc and upper_inc):
                 return EMPTY
-        if self._following is not None:
+        if self._successor is not None:
             if lower is not None and not lower_inc:
-                following = self._following(lower)
+                following = self._successor(lower)
                 lower, lower_inc = following, following != lower
             if upper is not None and upper_inc:
-                following = self._following(upper)
+                following = self._successor(upper)
                 upper, upper_inc = following, following == upper
             if lower is not None and lower == upper and not (lower_inc and upper_inc):
                 return EMPTY
@@ -121,18 +121,18 @@ class Bounds:
         return frozen(self._united(in_order(list_of(r for r in ranges if not r.flags & EMPTY_FLAG), self.sort_key)))
 
     def _united(self, ranges: Iterable[Range]) -> Iterator[Range]:
-        found: Range | None = None
+        current: Range | None = None
         for value in ranges:
             yield_point()
-            if found is not None:
-                last, begin = self.end(found), self.begin(value)
+            if current is not None:
+                last, begin = self.end(current), self.begin(value)
                 if begin <= last or self.touches(last, begin):
-                    found = self.merged(found, value)
+                    current = self.merged(current, value)
                     continue
-                yield found
-            found = value
-        if found is not None:
-            yield found
+                yield current
+            current = value
+        if current is not None:
+            yield current
 
     def merged(self, a: Range, b: Range) -> Range:
         """Return the smallest range that contains both. Where bounds are equal, those of `b` are used."""
@@ -201,11 +201,11 @@ def _read_bound(text: str, at: int) -> tuple[str | None, int]:
 
 def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
     """range_in. Raises: 22P02, and any error from parsing a bound."""
-    start = behind_blanks(text, 0)
+    start = skip_blanks(text, 0)
     if not text.startswith(("[", "("), start):
         if text[start : start + 5].lower() != "empty":
             raise _malformed(text, "Missing left parenthesis or bracket.")
-        if behind_blanks(text, start + 5) < len(text):
+        if skip_blanks(text, start + 5) < len(text):
             raise _malformed(text, 'Junk after "empty" key word.')
         return EMPTY
     start += 1
@@ -215,7 +215,7 @@ def parse_range(text: str, bounds: Bounds, read: Input) -> Range:
     upper, at = _read_bound(text, at + 1)
     if text[at] == ",":
         raise _malformed(text, "Too many commas.")
-    if at + 1 < len(text) and behind_blanks(text, at + 1) < len(text):
+    if at + 1 < len(text) and skip_blanks(text, at + 1) < len(text):
         raise _malformed(text, "Junk after right parenthesis or bracket.")
     return bounds.make(
         None if lower is None else read(lower),
@@ -254,16 +254,16 @@ def parse_multirange(text: str, read: Callable[[str], Range], bounds: Bounds) ->
 
 def _parts(text: str) -> Iterator[str]:
     """Split a multirange literal into its range literals. Raises: 22P02."""
-    start = behind_blanks(text, 0)
+    start = skip_blanks(text, 0)
     if not text.startswith("{", start):
         raise _malformed(text, "Missing left brace.", "multirange")
-    at = behind_blanks(text, start + 1)
+    at = skip_blanks(text, start + 1)
     if not text.startswith("}", at):
         at = start + 1
         while True:
             part = _PART.match(text, at)
             if part is None:
-                at = behind_blanks(text, at)
+                at = skip_blanks(text, at)
                 ended = at == len(text) or text[at] in "[("
                 detail = "Unexpected end of input." if ended else "Expected range start."
                 raise _malformed(text, detail, "multirange")
@@ -276,7 +276,7 @@ def _parts(text: str) -> Iterator[str]:
                 detail = "Unexpected end of input." if at >= len(text) else "Expected comma or end of multirange."
                 raise _malformed(text, detail, "multirange")
             at += 1
-    if at + 1 < len(text) and behind_blanks(text, at + 1) < len(text):
+    if at + 1 < len(text) and skip_blanks(text, at + 1) < len(text):
         raise _malformed(text, "Junk after closing right brace.", "multirange")
 
 
@@ -327,22 +327,22 @@ def _send(value: Range, send: Send) -> bytes:
 
 def range_codec(oid: int) -> Codec:
     """The codec of a range type."""
-    bounds, below = bounds_of(oid), codec(subtype_of(oid))
+    bounds, subtype_codec = bounds_of(oid), codec(subtype_of(oid))
 
     def reader(settings: TypeSettings) -> Input:
-        read = below.input(settings)
+        read = subtype_codec.input(settings)
         return lambda text: parse_range(text, bounds, read)
 
     def writer(settings: TypeSettings) -> Output:
-        write = below.output(settings)
+        write = subtype_codec.output(settings)
         return lambda value: format_range(value, write)
 
     def receiver(settings: TypeSettings) -> Receive:
-        receive = below.receive(settings)
+        receive = subtype_codec.receive(settings)
         return lambda data: _receive(data, bounds, receive)
 
     def sender(settings: TypeSettings) -> Send:
-        send = below.send(settings)
+        send = subtype_codec.send(settings)
         return lambda value: _send(value, send)
 
     return Codec(oid, reader, writer, receiver, sender, sort_key=bounds.sort_key)
@@ -350,18 +350,18 @@ def range_codec(oid: int) -> Codec:
 
 def multirange_codec(oid: int) -> Codec:
     """The codec of a multirange type."""
-    bounds, below = bounds_of(oid), codec(range_of(oid))
+    bounds, inner_codec = bounds_of(oid), codec(range_of(oid))
 
     def reader(settings: TypeSettings) -> Input:
-        read = below.input(settings)
+        read = inner_codec.input(settings)
         return lambda text: parse_multirange(text, read, bounds)
 
     def writer(settings: TypeSettings) -> Output:
-        write = below.output(settings)
+        write = inner_codec.output(settings)
         return lambda value: sliced.enclosed("{", frozen(map(write, each(value))), ",", "}")
 
     def receiver(settings: TypeSettings) -> Receive:
-        receive = below.receive(settings)
+        receive = inner_codec.receive(settings)
 
         def received(data: bytes) -> Multirange:
             if len(data) < 4:
@@ -371,12 +371,12 @@ def multirange_codec(oid: int) -> Codec:
         return received
 
     def sender(settings: TypeSettings) -> Send:
-        send = below.send(settings)
+        send = inner_codec.send(settings)
 
         def sent(value: Multirange) -> bytes:
             pieces = (
-                sliced.joined([_LENGTH.pack(len(part)) + part for part in map(send, some)])
-                for some in sliced.slices(value, CHUNK)
+                sliced.joined([_LENGTH.pack(len(part)) + part for part in map(send, batch)])
+                for batch in sliced.slices(value, CHUNK)
             )
             return sliced.joined([_LENGTH.pack(len(value)), *pieces])
 

@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Input, Output, Receive, Send, TypeSettings, bad_binary, cut_short, plain
 from shardforge.sql.types.registry import apply_typmod, codec
-from shardforge.sql.types.tokens import behind_blanks
+from shardforge.sql.types.tokens import skip_blanks
 from shardforge.sql.types.values import Array, Record
 
 _QUOTED = re.compile(r'["\\(),\s]', re.ASCII)
@@ -76,15 +76,15 @@ def _refuse_input(given: str | bytes) -> Any:
     raise QueryError("input of anonymous composite types is not implemented", "0A000")
 
 
-def _binary(settings: TypeSettings, value: Sequence[Any], told: Sequence[int]) -> bytes:
-    """record_send. `told` holds the type oid that is reported to the client for each field."""
+def _binary(settings: TypeSettings, value: Sequence[Any], reported_types: Sequence[int]) -> bytes:
+    """record_send. `reported_types` holds the type oid that is reported to the client for each field."""
     pieces = [struct.pack("!i", len(value))]
-    for item, oid, shown in zip(value, field_types(value), told, strict=True):
+    for item, oid, reported_oid in zip(value, field_types(value), reported_types, strict=True):
         if item is None:
-            pieces.append(struct.pack("!Ii", shown, -1))
+            pieces.append(struct.pack("!Ii", reported_oid, -1))
         else:
             data = codec(oid).send(settings)(item)
-            pieces += (struct.pack("!Ii", shown, len(data)), data)
+            pieces += (struct.pack("!Ii", reported_oid, len(data)), data)
     return b"".join(pieces)
 
 
@@ -98,7 +98,7 @@ def _malformed(text: str, detail: str) -> QueryError:
 
 def parse_record(text: str) -> list[str | None]:
     """Split a record literal into its field texts, as record_in does. Raises: 22P02."""
-    at = behind_blanks(text, 0)
+    at = skip_blanks(text, 0)
     if not text.startswith("(", at):
         raise _malformed(text, "Missing left parenthesis.")
     at += 1
@@ -112,7 +112,7 @@ def parse_record(text: str) -> list[str | None]:
         if text[at] == ")":
             break
         at += 1
-    if behind_blanks(text, at + 1) < len(text):
+    if skip_blanks(text, at + 1) < len(text):
         raise _malformed(text, "Junk after right parenthesis.")
     return fields
 
@@ -121,31 +121,31 @@ def _field(text: str, at: int) -> tuple[str | None, int]:
     """Parse the field at `at`. Returns its text (None if empty) and the position of the delimiter after it."""
     if text[at : at + 1] in (",", ")"):
         return None, at
-    found = ""
+    value = ""
     quoted = False
     while True:
         if plain := _PLAIN.match(text, at):
-            found += plain[0]
+            value += plain[0]
             at = plain.end()
         letter = text[at : at + 1]
         if not letter or (letter in ",)" and not quoted):
-            return found, at
+            return value, at
         if letter == "\\" or (quoted and text.startswith('""', at)):
-            found += text[at + 1 : at + 2]
+            value += text[at + 1 : at + 2]
             at += 2
         elif letter == '"':
             quoted = not quoted
             at += 1
         else:
-            found += letter
+            value += letter
             at += 1
         yield_point()
 
 
-def check_count(text: str, given: int, wanted: int) -> None:
+def check_count(text: str, given: int, expected: int) -> None:
     """Check that a literal has as many fields as its type. Raises: 22P02."""
-    if given != wanted:
-        raise _malformed(text, f"Too {'few' if given < wanted else 'many'} columns.")
+    if given != expected:
+        raise _malformed(text, f"Too {'few' if given < expected else 'many'} columns.")
 
 
 def composite_fields(settings: TypeSettings, oid: int) -> tuple[tuple[str, int, int], ...]:
@@ -167,35 +167,35 @@ def _declared_types(settings: TypeSettings, oid: int) -> tuple[int, ...]:
 def composite_codec(oid: int) -> Codec:
     """The codec of a composite type."""
 
-    def made(values: list[Any], known: tuple[tuple[str, int, int], ...]) -> Record:
-        kept = [apply_typmod(kind, typmod, item, False) for item, (_, kind, typmod) in zip(values, known, strict=True)]
-        return Record(kept, tuple(kind for _, kind, _ in known), tuple(name for name, _, _ in known))
+    def build_record(values: list[Any], fields: tuple[tuple[str, int, int], ...]) -> Record:
+        kept = [apply_typmod(kind, typmod, item, False) for item, (_, kind, typmod) in zip(values, fields, strict=True)]
+        return Record(kept, tuple(kind for _, kind, _ in fields), tuple(name for name, _, _ in fields))
 
     def reader(settings: TypeSettings) -> Input:
         def read(text: str) -> Record:
-            known, given = composite_fields(settings, oid), parse_record(text)
-            if given == [None] and not known:
+            fields, given = composite_fields(settings, oid), parse_record(text)
+            if given == [None] and not fields:
                 given = []
-            check_count(text, len(given), len(known))
+            check_count(text, len(given), len(fields))
             values = [
                 None if item is None else codec(kind).input(settings)(item)
-                for item, (_, kind, _) in zip(given, known, strict=True)
+                for item, (_, kind, _) in zip(given, fields, strict=True)
             ]
-            return made(values, known)
+            return build_record(values, fields)
 
         return read
 
     def receiver(settings: TypeSettings) -> Receive:
         def receive(data: bytes) -> Record:
-            known = composite_fields(settings, oid)
+            fields = composite_fields(settings, oid)
             if len(data) < 4:
                 raise cut_short()
             (count,) = struct.unpack_from("!i", data)
-            if count != len(known):
-                raise QueryError(f"wrong number of columns: {count}, expected {len(known)}", "42804")
+            if count != len(fields):
+                raise QueryError(f"wrong number of columns: {count}, expected {len(fields)}", "42804")
             at, values = 4, []
             for number, ((_, kind, _), declared) in enumerate(
-                zip(known, _declared_types(settings, oid), strict=True), 1
+                zip(fields, _declared_types(settings, oid), strict=True), 1
             ):
                 if len(data) < at + 8:
                     raise cut_short()
@@ -213,7 +213,7 @@ def composite_codec(oid: int) -> Codec:
                 at += max(size, 0)
             if at != len(data):
                 raise bad_binary()
-            return made(values, known)
+            return build_record(values, fields)
 
         return receive
 

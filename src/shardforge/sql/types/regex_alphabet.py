@@ -83,7 +83,7 @@ class _ByClass(Alphabet):
         kinds: defaultdict[tuple[str, ...], list[range]] = defaultdict(list)
         for start, stop in pairwise(sorted(edge for edge in edges if edge >= _BEYOND_ASCII)):
             if start not in _SURROGATES:
-                kind = tuple(name for name, own in classes.items() if bisect_right(own, start) % 2)
+                kind = tuple(name for name, class_edges in classes.items() if bisect_right(class_edges, start) % 2)
                 kinds[kind].append(range(start, stop))
                 yield_point()
         self._kinds: dict[tuple[str, ...], list[tuple[range, int]]] = defaultdict(list)
@@ -132,8 +132,8 @@ class _ByClass(Alphabet):
 
 
 def _within_ascii(members: Ranges) -> Ranges:
-    own = takewhile(lambda run: run[0] < _BEYOND_ASCII, members)
-    return tuple((low, min(high, _BEYOND_ASCII - 1)) for low, high in own)
+    ascii_runs = takewhile(lambda run: run[0] < _BEYOND_ASCII, members)
+    return tuple((low, min(high, _BEYOND_ASCII - 1)) for low, high in ascii_runs)
 
 
 def _edges(members: Ranges) -> list[int]:

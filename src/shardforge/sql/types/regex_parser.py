@@ -27,10 +27,10 @@ REPEAT_MAX = 255
 LONGER, SHORTER = 1, 2
 """A part's preference for the longer or the shorter match."""
 _NEWLINE: Final = (0x0A, 0x0A)
-_NAMES_LETTERS: Final = re.compile(r"\\[wWmMyY]|\[:")
+_USES_LETTER_CLASSES: Final = re.compile(r"\\[wWmMyY]|\[:")
 UNDER_C: Final = "\0"
 """A prefix that makes an expression use the classes and cases of COLLATE "C". SQL text never contains it."""
-_MANY = 1000
+_MANY_CHOICES = 1000
 _NO_GROUP = re.compile(r"(?!\()|\(\?<?[=!]")
 """Matches the start of a bare constraint or lookaround, which can be quantified only inside a group."""
 _SHORTHANDS = {"d": "digit", "s": "space", "w": "word", "D": "digit", "S": "space", "W": "word"}
@@ -191,7 +191,7 @@ class _Parser:
             competing=atom.competing,
             constraint=atom.constraint,
             first=atom.first if low else None,
-            choices=_MANY if atom.choices and high != 1 else atom.choices + (not fixed_count),
+            choices=_MANY_CHOICES if atom.choices and high != 1 else atom.choices + (not fixed_count),
             branches=((part,),),
         )
 
@@ -289,7 +289,7 @@ class _Parser:
         self.in_lookaround -= 1
         self.close()
         # Only `regex` supports variable-length lookbehind.
-        choices = _MANY if "<" in opening and not inner.fixed else inner.choices
+        choices = _MANY_CHOICES if "<" in opening and not inner.fixed else inner.choices
         return Node(f"({opening}{inner.text})", 0, 0, constraint=True, choices=choices)
 
     def close(self) -> None:
@@ -304,7 +304,7 @@ class _Parser:
         if char in _SHORTHANDS:
             self.at += 1
             members = self.alphabet.members_of(_SHORTHANDS[char])
-            return Node(_all_but(members) if char.isupper() else letters.bracketed(members), 1, 1)
+            return Node(_negated_bracket(members) if char.isupper() else letters.bracketed(members), 1, 1)
         if char in _BOUNDARIES:
             self.at += 1
             return self.boundary(char)
@@ -370,7 +370,7 @@ class _Parser:
         self.at += 1
         if not negated:
             return Node(letters.bracketed(letters.union(members)), 1, 1)
-        return Node(_all_but(letters.union(members if self.flags.dot_newline else [*members, _NEWLINE])), 1, 1)
+        return Node(_negated_bracket(letters.union(members if self.flags.dot_newline else [*members, _NEWLINE])), 1, 1)
 
     def bracket_item(self) -> Ranges:
         named = self.bracket_class()
@@ -423,7 +423,7 @@ class _Parser:
         return self.character_escape() if char == "\\" else char
 
 
-def _all_but(members: Ranges) -> str:
+def _negated_bracket(members: Ranges) -> str:
     """Return a negated bracket expression for a set, which `re` compiles faster than an explicit complement."""
     inside = letters.bracketed(members)[1:]
     return "[" + (inside[1:] if inside.startswith("^") else f"^{inside}")
@@ -487,8 +487,8 @@ def _alternatives(branches: list[Node]) -> Node:
         longest = None if longest is None or branch.longest is None else max(longest, branch.longest)
     fixed = len({(branch.shortest, branch.longest) for branch in each(branches)}) == 1 and branches[0].fixed
     inner_captures = any(branch.capturing for branch in each(branches))
-    beginnings = {branch.first for branch in each(branches)}
-    exclusive = None not in beginnings and len(beginnings) == len(branches)
+    first_chars = {branch.first for branch in each(branches)}
+    exclusive = None not in first_chars and len(first_chars) == len(branches)
     return Node(
         "|".join(branch.text for branch in each(branches)),
         min(branch.shortest for branch in each(branches)),
@@ -526,19 +526,19 @@ def parse_regex(source: str, options: str = "", alphabet: Alphabet | None = None
     flags.apply(options)
     if source.startswith(UNDER_C):
         source, alphabet = source[1:], ASCII
-    body = source if flags.quote else _behind_prefixes(source, flags)
+    body = source if flags.quote else _strip_prefixes(source, flags)
     if flags.quote:
         cases = alphabet or NATURAL
         text = sliced.changed(body, lambda piece: "".join([_character(c, cases, flags.ignore_case) for c in piece]))
         return Parsed(Node(text, len(body), len(body), branches=((),)), 0, False, NATURAL, False)
     if flags.expanded or "(?#" in body:
         body = without_comments(body, expanded=flags.expanded)
-    parser = _Parser(body, flags, alphabet or (by_class() if _NAMES_LETTERS.search(body) else NATURAL))
+    parser = _Parser(body, flags, alphabet or (by_class() if _USES_LETTER_CLASSES.search(body) else NATURAL))
     root = parser.expression(nested=False)
     return Parsed(root, parser.groups, parser.lazy, parser.alphabet, parser.refers_back and flags.ignore_case)
 
 
-def _behind_prefixes(source: str, flags: Flags) -> str:
+def _strip_prefixes(source: str, flags: Flags) -> str:
     """Strip the director (***:) and embedded options from an expression, and apply them to `flags`."""
     if source.startswith("***="):
         flags.quote = True

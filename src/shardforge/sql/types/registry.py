@@ -95,7 +95,7 @@ _MODULES: dict[str, tuple[int, ...]] = {
     "contrib.vector": (oids.VECTOR, oids.HALFVEC),
 }
 
-_HOME = {oid: module for module, members in _MODULES.items() for oid in members}
+_MODULE_BY_OID = {oid: module for module, members in _MODULES.items() for oid in members}
 
 _TYPES: dict[int, SqlType] = {
     row.oid: SqlType(
@@ -111,8 +111,8 @@ _TYPES: dict[int, SqlType] = {
     )
     for row in pgdata.types() + pgdata.extension_types()
 }
-_NAMED = {t.name: t for t in _TYPES.values() if t.oid not in pgdata.EXTENSION_OIDS}
-_OF_EXTENSIONS = {t.name: t for t in _TYPES.values() if t.oid in pgdata.EXTENSION_OIDS}
+_BUILTIN_BY_NAME = {t.name: t for t in _TYPES.values() if t.oid not in pgdata.EXTENSION_OIDS}
+_EXTENSION_BY_NAME = {t.name: t for t in _TYPES.values() if t.oid in pgdata.EXTENSION_OIDS}
 
 _WITHOUT_LENGTH = {oids.BPCHAR: "bpchar", oids.BIT: '"bit"'}
 """The names of these types without a length. Their usual names would imply length 1."""
@@ -174,10 +174,10 @@ def is_row_type(oid: int) -> bool:
 def _range_type(oid: int) -> SqlType | None:
     element = element_of(oid)
     if element:
-        below = _range_type(element)
-        if below is None:
+        element_type = _range_type(element)
+        if element_type is None:
             return None
-        return SqlType(oid, f"_range_{element}", below.display + "[]", -1, "A", False, element, 0, "b")
+        return SqlType(oid, f"_range_{element}", element_type.display + "[]", -1, "A", False, element, 0, "b")
     if not subtype_of(range_of(oid) or oid):
         return None
     kind = "m" if range_of(oid) else "r"
@@ -205,12 +205,12 @@ def type_by_oid(oid: int) -> SqlType:
 
 def type_named(name: str) -> SqlType | None:
     """Return the built-in type with this internal name (int4, not integer)."""
-    return _NAMED.get(name)
+    return _BUILTIN_BY_NAME.get(name)
 
 
 def extension_type(name: str) -> SqlType | None:
     """Return the extension type with this name, whether or not the extension has been created."""
-    return _OF_EXTENSIONS.get(name)
+    return _EXTENSION_BY_NAME.get(name)
 
 
 def array_of(element: SqlType) -> SqlType | None:
@@ -238,10 +238,10 @@ def codec(oid: int) -> Codec:
         return cast("Codec", ranges.range_codec(oid) if sql_type.kind == "r" else ranges.multirange_codec(oid))
     if is_row_type(oid):
         return cast("Codec", import_module("shardforge.sql.types.record").composite_codec(oid))
-    home = _HOME.get(sql_type.oid)
-    if home is None:
+    module_name = _MODULE_BY_OID.get(sql_type.oid)
+    if module_name is None:
         raise unsupported(f"type {sql_type.display}")
-    declared: tuple[Codec, ...] = import_module(f"shardforge.sql.types.{home}").CODECS
+    declared: tuple[Codec, ...] = import_module(f"shardforge.sql.types.{module_name}").CODECS
     return next(member for member in declared if member.oid == sql_type.oid)
 
 
@@ -250,8 +250,8 @@ def supported(oid: int) -> bool:
     found = find_type(oid)
     if found is None:
         return False
-    own = found.kind in ("e", "r", "m") or is_composite(oid)
-    return oid in _HOME or own or (is_array(oid) and supported(found.element))
+    is_derived = found.kind in ("e", "r", "m") or is_composite(oid)
+    return oid in _MODULE_BY_OID or is_derived or (is_array(oid) and supported(found.element))
 
 
 def input_function(oid: int, settings: TypeSettings, typmod: int = -1) -> Input:
@@ -321,9 +321,9 @@ def format_type(oid: int, typmod: int | None = -1) -> str:
         return sql_type.display
     if oid in _WITHOUT_LENGTH and typmod < 0:
         return _WITHOUT_LENGTH[oid]
-    if typmod < 0 or oid not in _HOME:
+    if typmod < 0 or oid not in _MODULE_BY_OID:
         return sql_type.display
-    described = codec(oid)
-    if described.display is not None:
-        return described.display(typmod)
-    return sql_type.display + (described.typmod_out(typmod) if described.typmod_out else "")
+    type_codec = codec(oid)
+    if type_codec.display is not None:
+        return type_codec.display(typmod)
+    return sql_type.display + (type_codec.typmod_out(typmod) if type_codec.typmod_out else "")

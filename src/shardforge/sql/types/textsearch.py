@@ -53,7 +53,7 @@ _PLACE: Final = re.compile(with_wide_blanks(r"\d{1,4000}+[Dd]{0,4000}+[ABCabc*]?
 _ESCAPED: Final = TokenPattern(r"\\(.)|''", re.DOTALL)
 
 
-def _plain(text: str) -> str:
+def _unescape(text: str) -> str:
     return _ESCAPED.sub(lambda found: found[1] or "'", text)
 
 
@@ -74,7 +74,7 @@ def vector_of(places: Iterable[tuple[str, Iterable[int]]]) -> TsVector:
             known = found[lexeme] = {}
         for place in given:
             known[place >> 2] = max(place & 3, known.get(place >> 2, 0))
-    return within_limit(frozen((lexeme, _in_order(found[lexeme])) for lexeme in in_order(found, None)))
+    return within_limit(frozen((lexeme, _sorted_places(found[lexeme])) for lexeme in in_order(found, None)))
 
 
 def vector_of_positions(words: Iterable[tuple[str, int]]) -> TsVector:
@@ -94,7 +94,7 @@ def vector_of_positions(words: Iterable[tuple[str, int]]) -> TsVector:
 
 def distinct_places(places: Iterable[int]) -> tuple[int, ...]:
     """Sort and deduplicate a lexeme's occurrences (a few hundred at most), keeping each highest weight."""
-    return _in_order({place >> 2: place & 3 for place in sorted(places)})
+    return _sorted_places({place >> 2: place & 3 for place in sorted(places)})
 
 
 def within_limit(vector: TsVector) -> TsVector:
@@ -104,7 +104,7 @@ def within_limit(vector: TsVector) -> TsVector:
     return vector
 
 
-def _in_order(weights: dict[int, int]) -> tuple[int, ...]:
+def _sorted_places(weights: dict[int, int]) -> tuple[int, ...]:
     if len(weights) > ROWS:
         yield_point()
     return tuple([position << 2 | weights[position] for position in sorted(weights)[:PLACES_MAX]])
@@ -144,7 +144,7 @@ def _entries(text: str) -> Iterator[tuple[str, Sequence[int]]]:
                 raise _syntax_error("tsvector", text)
             at = given.end()
             places = _places(group_of(given, 1), text)
-        word = _plain(group_of(lexeme, 2 if lexeme.start(1) < 0 else 1))
+        word = _unescape(group_of(lexeme, 2 if lexeme.start(1) < 0 else 1))
         if not word:
             raise _syntax_error("tsvector", text)
         size = len(sliced.encoded(word))
@@ -293,7 +293,7 @@ def read_query(text: str, operand: Operand) -> Query | None:
             raise QueryError(f'no operand in tsquery: "{abridged(text)}"', "42601")
         flags = flags or ""
         weights = sum(1 << WEIGHTS.index(flag) for flag in set(flags.upper()) - {"*"})
-        return operand(_plain(given), weights, "*" in flags)
+        return operand(_unescape(given), weights, "*" in flags)
 
     def binary(lowest: int) -> Query:
         left = unary()
@@ -329,12 +329,12 @@ def format_query(tree: Query | None, outer: int = 0, *, right_of_phrase: bool = 
     if isinstance(tree, Not):
         inner = format_query(tree.arg, 4)
         return f"!{inner}"
-    own = _PRIORITY[tree.op]
+    priority = _PRIORITY[tree.op]
     op = tree.op if tree.op != "<>" else "<->" if tree.distance == 1 else f"<{tree.distance}>"
-    left = format_query(tree.left, own)
-    right = format_query(tree.right, own, right_of_phrase=tree.op == "<>")
+    left = format_query(tree.left, priority)
+    right = format_query(tree.right, priority, right_of_phrase=tree.op == "<>")
     text = f"{left} {op} {right}"
-    return f"( {text} )" if own < outer or (tree.op == "<>" and right_of_phrase) else text
+    return f"( {text} )" if priority < outer or (tree.op == "<>" and right_of_phrase) else text
 
 
 @lru_cache(maxsize=1024)
@@ -382,22 +382,22 @@ def operator_key(op: str, operands: Sequence[tuple[Any, ...]], distance: int = 0
     return 0, _ORDER[op], -len(operands), tuple(operands), -distance
 
 
-def _measured(tree: Query) -> tuple[int, int, tuple[Any, ...]]:
+def _measure_query(tree: Query) -> tuple[int, int, tuple[Any, ...]]:
     """Return a query's node count, the size of its words as PostgreSQL stores them, and its sort key."""
     yield_point()
     if isinstance(tree, Word):
         return 1, len(tree.lexeme.encode()) + 1, word_key(tree)
     if isinstance(tree, Not):
-        count, size, key = _measured(tree.arg)
+        count, size, key = _measure_query(tree.arg)
         return count + 1, size, operator_key("!", (key,))
-    right, left = _measured(tree.right), _measured(tree.left)
+    right, left = _measure_query(tree.right), _measure_query(tree.left)
     return right[0] + left[0] + 1, right[1] + left[1], operator_key(tree.op, (right[2], left[2]), tree.distance)
 
 
 def query_sort_key(text: str) -> tuple[Any, ...]:
     """Sort queries by size first. The trailing text distinguishes queries that differ only in weights."""
     tree = parse_query(text)
-    return (0,) if tree is None else (*_measured(tree), text)
+    return (0,) if tree is None else (*_measure_query(tree), text)
 
 
 # ---------------------------------------------------------------- binary forms
@@ -452,8 +452,8 @@ def _query_sender(settings: TypeSettings) -> Send:
 
     def send(value: str) -> bytes:
         tree = parse_query(value)
-        made = [] if tree is None else items(tree)
-        return struct.pack("!i", len(made)) + b"".join(made)
+        parts = [] if tree is None else items(tree)
+        return struct.pack("!i", len(parts)) + b"".join(parts)
 
     return send
 

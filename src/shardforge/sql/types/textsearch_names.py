@@ -48,9 +48,9 @@ TEMPLATES: Final = {"simple": 3727, "synonym": 3730, "ispell": 3733, "snowball":
 UNACCENT: Final = 15449
 """The dictionary of extension unaccent."""
 
-_OF_ASCII: Final = (1, 11, 16)
-_OF_LETTERS: Final = (*_OF_ASCII, 2, 10, 17)
-_OTHERS: Final = (3, 4, 5, 6, 7, 8, 9, 15, 18, 19, 20, 21, 22)
+_ASCII_WORD_TOKENS: Final = (1, 11, 16)
+_WORD_TOKENS: Final = (*_ASCII_WORD_TOKENS, 2, 10, 17)
+_OTHER_TOKENS: Final = (3, 4, 5, 6, 7, 8, 9, 15, 18, 19, 20, 21, 22)
 _ASCII_IS_ENGLISH: Final = frozenset(("russian", "hindi"))
 """Languages whose configurations treat words of ASCII letters as English."""
 _NAMES: Final = {oid: name for names in (CONFIGURATIONS, DICTIONARIES) for name, oid in names.items()}
@@ -58,10 +58,10 @@ _NAMES: Final = {oid: name for names in (CONFIGURATIONS, DICTIONARIES) for name,
 
 def mappings_of(configuration: str) -> tuple[tuple[int, int], ...]:
     """Return (token kind, dictionary oid) pairs for a built-in configuration."""
-    own = DICTIONARIES["simple" if configuration == "simple" else f"{configuration}_stem"]
-    found = dict.fromkeys(_OF_LETTERS, own) | dict.fromkeys(_OTHERS, DICTIONARIES["simple"])
+    dictionary = DICTIONARIES["simple" if configuration == "simple" else f"{configuration}_stem"]
+    found = dict.fromkeys(_WORD_TOKENS, dictionary) | dict.fromkeys(_OTHER_TOKENS, DICTIONARIES["simple"])
     if configuration in _ASCII_IS_ENGLISH:
-        found |= dict.fromkeys(_OF_ASCII, DICTIONARIES["english_stem"])
+        found |= dict.fromkeys(_ASCII_WORD_TOKENS, DICTIONARIES["english_stem"])
     return tuple(sorted(found.items()))
 
 

@@ -30,7 +30,7 @@ def check_short(text: str, what: str) -> None:
         raise QueryError(f"{what} is too long: the maximum is {sliced.SMALL} characters", "54000")
 
 
-def behind_blanks(text: str, at: int) -> int:
+def skip_blanks(text: str, at: int) -> int:
     """Return the first position at or after `at` that is not white space, or the end of the text."""
     return sliced.run_end(_BLANKS, text, at) if text[at : at + 1] in BLANKS else at
 
@@ -42,7 +42,7 @@ def words(text: str) -> Iterable[str]:
 
 def _words(text: str) -> Iterator[str]:
     end = 0
-    while (start := behind_blanks(text, end)) < len(text):
+    while (start := skip_blanks(text, end)) < len(text):
         end = sliced.run_end(_WORD, text, start)
         yield text[start:end]
         yield_point()
@@ -78,7 +78,7 @@ class TokenPattern:
         self._pattern = re.compile(source, flags)
 
     @cached_property
-    def _patient(self) -> Any:
+    def _regex_pattern(self) -> Any:
         ascii_only = (
             regex.ASCII if self._pattern.flags & re.ASCII else 0
         )  # the two modules number this flag differently
@@ -90,20 +90,20 @@ class TokenPattern:
         """Match the token that starts at position `at`."""
         if len(text) <= sliced.SMALL:
             return self._pattern.match(text, at)
-        found: re.Match[str] | None = _token(self._patient.match, text, at)
+        found: re.Match[str] | None = _match_token(self._regex_pattern.match, text, at)
         return found
 
     def sub(self, replacement: Callable[[re.Match[str]], str], text: str) -> str:
         """Replace each token in the text. The pattern must not match the empty string."""
         if len(text) <= sliced.SMALL:
             return self._pattern.sub(replacement, text)
-        made, at = "", 0
-        while (found := _token(self._patient.search, text, at)) is not None:
-            made += text[at : found.start()]
-            made += replacement(found)
+        result, at = "", 0
+        while (found := _match_token(self._regex_pattern.search, text, at)) is not None:
+            result += text[at : found.start()]
+            result += replacement(found)
             at = found.end()
         rest = text[at:]
-        return made + rest
+        return result + rest
 
 
 def group_of(found: re.Match[str], number: int) -> str:
@@ -111,14 +111,14 @@ def group_of(found: re.Match[str], number: int) -> str:
     return found[number] or ""
 
 
-def _token(method: Callable[..., Any], text: str, at: int) -> Any:
+def _match_token(method: Callable[..., Any], text: str, at: int) -> Any:
     """Match a token, on a thread if a trial match in a bounded window shows that it is long.
 
     The window is needed because `regex` does not check its timeout while it repeats a single character.
     """
     end = at + sliced.SMALL
-    near = None if end >= len(text) else method(text, at, end, partial=True)
-    if near is not None and near.end() == end:
+    trial = None if end >= len(text) else method(text, at, end, partial=True)
+    if trial is not None and trial.end() == end:
         return on_thread(partial(method, concurrent=True), text, at)
     return patiently(method, text, at)
 

@@ -20,7 +20,7 @@ _DECLARATION: Final = re.compile(r"<\?xml\s", re.ASCII)
 _STANDALONE: Final = re.compile(r"standalone\s*=\s*[\"'](yes|no)[\"']", re.ASCII)
 _VERSION: Final = re.compile(r"version\s*=\s*[\"']([0-9.]{1,20})[\"']", re.ASCII)
 _SPACE: Final = re.compile(r"\s*+", re.ASCII)
-_ODD: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
+_NEEDS_ESCAPE: Final = re.compile(r"^:|_(?=x)|[^\w.:-]|^[\d.-]")
 """Matches characters that are invalid in an XML name, or that would look like an escape."""
 _ESCAPED: Final = re.compile(r"_x([0-9A-F]{4,6})_")
 _PIECE: Final = 1 << 17
@@ -33,7 +33,7 @@ _KEPT_MAX: Final = 100_000
 
 def xml_name(identifier: str, *, column: bool) -> str:
     """Escape an identifier as an XML name. For a column, also escape colons and a leading `xml`."""
-    name = _ODD.sub(lambda found: f"_x{ord(found[0]):04X}_", identifier)
+    name = _NEEDS_ESCAPE.sub(lambda found: f"_x{ord(found[0]):04X}_", identifier)
     if column:
         name = name.replace(":", "_x003A_")
         if name[:3].lower() == "xml":
@@ -85,7 +85,7 @@ def problem_of(text: str, *, document: bool) -> str:
 
 def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
     """Parse a long text in chunks. Returns a message if it exceeds a limit, or else "". Raises: ExpatError."""
-    depth = deepest = given = 0
+    depth = deepest = bytes_fed = 0
 
     def opened(_name: str, _attributes: object) -> None:
         nonlocal depth, deepest
@@ -100,8 +100,8 @@ def _read_in_pieces(parser: expat.XMLParserType, text: str, start: int) -> str:
     for at in range(start, len(text), _PIECE):
         piece = text[at : at + _PIECE]
         parser.Parse(piece, False)
-        given += len(piece.encode())
-        if given - parser.CurrentByteIndex > _TOKEN_BYTES_MAX:
+        bytes_fed += len(piece.encode())
+        if bytes_fed - parser.CurrentByteIndex > _TOKEN_BYTES_MAX:
             return "a tag or comment is too long"
         if max(deepest, len(parser.intern)) > _KEPT_MAX:
             return "too many distinct names, or elements nested too deeply"
@@ -130,15 +130,15 @@ def parse_xml(text: str, *, document: bool = False) -> str:
 def declared(text: str) -> tuple[str, str]:
     """Return the version and `standalone` of a text's declaration, with "" for any that is absent."""
     end = declaration_end(text)
-    version, alone = _VERSION.search(text, 0, end), _STANDALONE.search(text, 0, end)
-    return version[1] if version else "", alone[1] if alone else ""
+    version, standalone = _VERSION.search(text, 0, end), _STANDALONE.search(text, 0, end)
+    return version[1] if version else "", standalone[1] if standalone else ""
 
 
-def declaration(version: str, alone: str) -> str:
+def declaration(version: str, standalone: str) -> str:
     """Build an XML declaration, or return "" if both properties have their defaults."""
-    if version in ("", "1.0") and not alone:
+    if version in ("", "1.0") and not standalone:
         return ""
-    return f'<?xml version="{version or "1.0"}"' + (f' standalone="{alone}"?>' if alone else "?>")
+    return f'<?xml version="{version or "1.0"}"' + (f' standalone="{standalone}"?>' if standalone else "?>")
 
 
 def _input(settings: TypeSettings) -> Input:

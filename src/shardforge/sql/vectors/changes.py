@@ -24,7 +24,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.feeds.bookmarks import is_refusal
+from shardforge.txn.feeds.bookmarks import is_history_lost
 from shardforge.txn.feeds.change_watcher import ChangeWatcher
 
 UNREAD_MAX: Final = limits.declare(__name__, "UNREAD_MAX", 40_000, small=8)
@@ -46,8 +46,8 @@ class ChangedKeys:
         self.lost = True
         """Whether changes may have been missed since the last scan began."""
         self._oracle = coordinator.oracle
-        self._pulling = asyncio.Lock()
-        self._pulled = Timestamp(0)
+        self._pull_lock = asyncio.Lock()
+        self._pulled_at = Timestamp(0)
         self._pending: list[bytes] | None = None
         """The keys that were being committed at the last pull, possibly at or before its timestamp.
 
@@ -57,9 +57,9 @@ class ChangedKeys:
         self._recent: deque[tuple[Timestamp, dict[bytes, Timestamp]]] = deque()
         """Recently indexed keys with their last commit timestamps, grouped by the timestamp at which they were read."""
         self._recent_count = 0
-        self._since = INFINITY
+        self._oldest_snapshot = INFINITY
         """The oldest snapshot whose differences from the index are known."""
-        self._missed = Timestamp(0)
+        self._missed_up_to = Timestamp(0)
         """An upper bound on the timestamps of missed commits."""
 
     def close(self) -> None:
@@ -69,15 +69,15 @@ class ChangedKeys:
 
     async def pull(self, snapshot: Timestamp = INFINITY) -> None:
         """Fetch changes from the leaders, unless that was done since `snapshot`. Waiting queries share one pull."""
-        async with self._pulling:
-            if self._pulled < snapshot and self._missed < INFINITY:
+        async with self._pull_lock:
+            if self._pulled_at < snapshot and self._missed_up_to < INFINITY:
                 at = self._oracle.last if snapshot == INFINITY else max(snapshot, self._oracle.last)
-                self._pending, self._pulled = await self._watcher.pull(at, PENDING_MAX), at
+                self._pending, self._pulled_at = await self._watcher.pull(at, PENDING_MAX), at
 
     def _note(self, hints: Sequence[Hint]) -> None:
         unread = self._unread
         if self.lost or len(unread) + len(hints) > UNREAD_MAX:
-            self.doubt(max((timestamp for timestamp, _ in hints), default=self._missed))
+            self.doubt(max((timestamp for timestamp, _ in hints), default=self._missed_up_to))
             return
         for timestamp, key in hints:
             unread[key] = max(timestamp, unread.get(key, timestamp))
@@ -85,8 +85,8 @@ class ChangedKeys:
 
     def doubt(self, timestamp: Timestamp) -> None:
         """Record that any row may have changed at this timestamp, so that a full scan is needed."""
-        self._missed = max(self._missed, timestamp, *self._unread.values())
-        self.lost, self._since, self._unread = True, INFINITY, {}
+        self._missed_up_to = max(self._missed_up_to, timestamp, *self._unread.values())
+        self.lost, self._oldest_snapshot, self._unread = True, INFINITY, {}
         self.noted.set()
 
     # ---- for the maintenance task ------------------------------------------------------------------
@@ -103,7 +103,7 @@ class ChangedKeys:
                         self._note(hints)
                     continue
             except QueryError as error:
-                if not is_refusal(error):
+                if not is_history_lost(error):
                     raise
             self.doubt(gap.until)
 
@@ -113,9 +113,9 @@ class ChangedKeys:
 
     def scanned(self, at: Timestamp) -> None:
         """Record that the index has all rows as of this timestamp."""
-        self.lost = self._missed > at  # a large commit can have a timestamp that is still in the future
+        self.lost = self._missed_up_to > at  # a large commit can have a timestamp that is still in the future
         if not self.lost:
-            self._since, self._recent_count = at, 0
+            self._oldest_snapshot, self._recent_count = at, 0
             self._recent.clear()
             self._watcher.skip_to(at)
             self._unread = {key: timestamp for key, timestamp in self._unread.items() if timestamp > at}
@@ -143,7 +143,7 @@ class ChangedKeys:
         self._recent_count += len(done)
         while self._recent_count > RECENT_MAX:
             until, forgotten = self._recent.popleft()
-            self._since = max(self._since, until)
+            self._oldest_snapshot = max(self._oldest_snapshot, until)
             self._recent_count -= len(forgotten)
 
     # ---- for queries -------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ class ChangedKeys:
         Returns None if there are more than `most`, or if they are unknown.
         """
         snapshot = transaction.snapshot
-        if snapshot < self._since or len(self._unread) > most or transaction.streamed is not None:
+        if snapshot < self._oldest_snapshot or len(self._unread) > most or transaction.streamed is not None:
             return None
         if self._pending is None or self._watcher.gap is not None:
             self.noted.set()
@@ -165,6 +165,6 @@ class ChangedKeys:
                 break
             keys += [key for key, timestamp in done.items() if timestamp > snapshot]
         if transaction.writes.values:
-            own = (key for start, end in self.spans for key, _ in transaction.writes.in_span(start, end))
-            keys += islice(own if self.owns is None else filter(self.owns, own), most + 1)
+            own_writes = (key for start, end in self.spans for key, _ in transaction.writes.in_span(start, end))
+            keys += islice(own_writes if self.owns is None else filter(self.owns, own_writes), most + 1)
         return keys if len(keys) <= most else None

@@ -67,7 +67,7 @@ class Entries:
         return (0 if self.graph is None else self.graph.memory) + (len(self.keys) + len(self.odd)) * KEY_BYTES
 
     @property
-    def is_worn(self) -> bool:
+    def needs_rebuild(self) -> bool:
         """Whether a rebuild is due: a third of the slots are dead, or only vectors that do not fit the graph remain."""
         live = len(self.slots)
         return len(self.keys) - live > max(live // 2, DEAD_MIN) or (bool(self.keys) and not live and bool(self.odd))
@@ -118,7 +118,7 @@ class Entries:
     def _add(self, new: Sequence[tuple[bytes, bytes | str, int]]) -> None:
         assert self.graph is not None, "the first vector has made it"
         rows, squares = self._prepared([vector for _, vector, _ in new], self.graph)
-        kept = []
+        added = []
         for number, ((key, _, digest), square) in enumerate(zip(new, squares, strict=True)):
             if square > _SQUARE_MAX:
                 self.odd[key] = None
@@ -126,8 +126,8 @@ class Entries:
                 self.slots[key] = len(self.keys)
                 self.keys.append(key)
                 self.digests.append(digest)
-                kept.append(number)
-        self.graph.add(rows if len(kept) == len(new) else rows[kept])
+                added.append(number)
+        self.graph.add(rows if len(added) == len(new) else rows[added])
 
     def _prepared(self, vectors: Sequence[Any], graph: Graph) -> tuple[Any, list[float]]:
         """Return the vectors in the form that the graph needs, and their squared lengths."""
@@ -140,13 +140,13 @@ class Entries:
         """Free the vectors. This is slow for a large graph."""
         self.graph = None
 
-    def _with_dead(self, count: int) -> int:
+    def _slots_to_search(self, count: int) -> int:
         """Estimate how many slots must be searched to find `count` live ones."""
         return count * len(self.keys) // max(len(self.slots), 1)
 
     def is_quick(self, count: int, breadth: int) -> bool:
         """Whether `nearest` is fast enough to run on the event loop."""
-        return self.graph is None or self.graph.is_quick(self._with_dead(count), breadth)
+        return self.graph is None or self.graph.is_quick(self._slots_to_search(count), breadth)
 
     def nearest(self, around: bytes | str, count: int, breadth: int) -> tuple[list[bytes], float] | None:
         """Return the keys of about `count` nearest vectors, and a distance below which there are no others.
@@ -159,11 +159,11 @@ class Entries:
         (query,), (square,) = self._prepared([around], graph)
         if square > _SQUARE_MAX or (not square and self.metric.measure in _ZEROS_LAST):
             return None
-        asked = self._with_dead(count)
+        search_count = self._slots_to_search(count)
         while count < len(self.slots):
-            slots, last = graph.nearest(query, asked, breadth)
+            slots, last_distance = graph.nearest(query, search_count, breadth)
             keys = [key for slot in slots if (key := self.keys[slot]) is not None]
             if 4 * len(keys) >= 3 * count:
-                return keys, last - self.metric.error_at(last)
-            asked *= 2
+                return keys, last_distance - self.metric.error_at(last_distance)
+            search_count *= 2
         return list(self.slots), 1.0 if self.metric.measure is JACCARD else math.inf

@@ -64,11 +64,11 @@ def save(entries: Entries, directory: Path) -> None:
     graph = entries.graph
     assert graph is not None, "something is linked"
     path = directory / name_of(entries.definition)
-    draft = path.with_suffix(".draft")
+    temp_path = path.with_suffix(".draft")
     directory.mkdir(mode=0o700, exist_ok=True)
     try:
-        graph.write(str(draft))
-        with draft.open("r+b") as file:
+        graph.write(str(temp_path))
+        with temp_path.open("r+b") as file:
             keys_begin = file.seek(0, 2)
             for start in range(0, graph.linked, _BLOCK_KEYS):
                 end = min(start + _BLOCK_KEYS, graph.linked)
@@ -76,10 +76,10 @@ def save(entries: Entries, directory: Path) -> None:
             file.write(_NUMBER.pack(keys_begin))
             checksum = _checksum(file, file.tell())
             file.write(checksum)
-        draft.replace(path)
+        temp_path.replace(path)
         entries.checksum = checksum
     finally:
-        draft.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
 
 
 def load(definition: Definition, directory: Path) -> Entries:
@@ -108,18 +108,18 @@ def load(definition: Definition, directory: Path) -> Entries:
 def save_state(entries: Entries, bookmark: Bookmark, unread: Iterable[bytes], directory: Path) -> None:
     """Record that the saved entries reflect `bookmark`, except for unsaved and `unread` keys. Can raise OSError."""
     path = _state_path(entries, directory)
-    draft = path.with_suffix(".draft")
+    temp_path = path.with_suffix(".draft")
     stale = chain(entries.unsaved(), unread)
     try:
-        with draft.open("w+b") as file:
+        with temp_path.open("w+b") as file:
             file.write(entries.checksum)
             _write_block(file, bookmark)
             while keys := list(islice(stale, _BLOCK_KEYS)):
                 _write_block(file, keys)
             file.write(_checksum(file, file.tell()))
-        draft.replace(path)
+        temp_path.replace(path)
     finally:
-        draft.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
 
 
 def load_state(entries: Entries, directory: Path) -> SavedState | None:

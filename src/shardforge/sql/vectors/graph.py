@@ -28,7 +28,7 @@ TAIL_ROWS: Final = 256
 """This many of the newest vectors stay in the tail, where a search cannot miss them."""
 BLOCK_NUMBERS: Final = 2_000_000
 """The number of vector components in each of the blocks that hold the tail."""
-_LINKED_NUMBERS: Final = 12_000
+_LINK_STEP_COMPONENTS: Final = 12_000
 """The number of vector components linked in one step at the default options. A step blocks searches for about 10 ms."""
 COMPARED: Final = 30
 """A graph search costs about this many comparisons per unit of its breadth."""
@@ -100,7 +100,7 @@ class Graph:
         """Move the oldest vectors of the tail into the graph."""
         faiss.omp_set_num_threads(1)  # this setting is per thread
         effort = self._numbers(1) * self._links * self._hnsw.hnsw.efConstruction / (16 * 64)
-        count = min(max(int(_LINKED_NUMBERS / effort), 2), 128, self.size - self.linked)
+        count = min(max(int(_LINK_STEP_COMPONENTS / effort), 2), 128, self.size - self.linked)
         offset = self.linked - self._first
         rows = self._blocks[0][offset : offset + count]
         self._hnsw.add(rows)
@@ -114,7 +114,7 @@ class Graph:
     def _numbers(self, vectors: int) -> int:
         return vectors * (self.dimensions + 16)  # a comparison has a fixed cost too
 
-    def _walks(self, breadth: int) -> bool:
+    def _uses_graph(self, breadth: int) -> bool:
         return breadth * COMPARED < self.linked
 
     def is_quick(self, count: int, breadth: int) -> bool:
@@ -147,10 +147,10 @@ class Graph:
         return slots[best].tolist(), last + 1 if self._measure in (COSINE, JACCARD) else last
 
     def _nearest_linked(self, query: Any, count: int, breadth: int) -> tuple[Any, Any]:
-        if self._walks(breadth):
-            wishes = faiss.SearchParametersHNSW()  # type: ignore[attr-defined, unused-ignore]
-            wishes.efSearch = breadth
-            scores, slots = self._hnsw.search(query, count, params=wishes)
+        if self._uses_graph(breadth):
+            parameters = faiss.SearchParametersHNSW()  # type: ignore[attr-defined, unused-ignore]
+            parameters.efSearch = breadth
+            scores, slots = self._hnsw.search(query, count, params=parameters)
             if slots[0, -1] >= 0:  # otherwise the search got stuck, such as among many equal vectors
                 return scores, slots
         flat: Any = faiss.downcast_index(self._hnsw.storage)

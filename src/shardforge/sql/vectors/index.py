@@ -44,7 +44,7 @@ from shardforge.sql.vectors import files
 from shardforge.sql.vectors.changes import UNREAD_MAX, ChangedKeys
 from shardforge.sql.vectors.definition import Definition, VectorReader, definition_of, vector_indexes
 from shardforge.txn.coordinator import Isolation, Transaction
-from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
+from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_history_lost, take_bookmark
 from shardforge.txn.feeds.change_watcher import hints_between
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 ROWS_A_TURN: Final = 256
 """The number of rows that are read and indexed between two yields, which takes a few milliseconds."""
-READS_A_LINK: Final = 8
+READS_PER_LINK: Final = 8
 """Read steps per link step. Unread rows cost each query far more than unlinked ones."""
 GATHER_SECONDS: Final = 0.02
 """Commits within this interval are read as one batch."""
@@ -95,7 +95,7 @@ class NoMemoryError(Exception):
 class VectorIndex:
     """One vector index in this process. It is maintained until `close`."""
 
-    def __init__(self, around: VectorIndexContext, database: str, table: Table, index: Index) -> None:
+    def __init__(self, context: VectorIndexContext, database: str, table: Table, index: Index) -> None:
         self.definition: Definition = definition_of(table, index)
         self.name = index.name
         self.refused = False
@@ -104,14 +104,14 @@ class VectorIndex:
         self.building = True
         """Whether the task is doing more than applying a few recent commits."""
         self._idle = asyncio.Event()
-        self._around = around
-        self._coordinator = around.catalog.coordinator
+        self._around = context
+        self._coordinator = context.catalog.coordinator
         self._table_id = table.id
         self._changes = ChangedKeys(self._coordinator, IndexSpace(table, table.indexes[0]))
         self._reader: VectorReader | None = None
         self._entries: Entries | None = None
-        self._renewed: Entries | None = None
-        self._loaded: files.SavedState | None = None
+        self._rebuilt: Entries | None = None
+        self._saved_state: files.SavedState | None = None
         """The saved state of entries that were loaded from the file, until they have caught up."""
         self._bookmark: Bookmark | None = None
         """The latest bookmark taken for the current file."""
@@ -121,15 +121,15 @@ class VectorIndex:
         job = Job(
             "vector index",
             Lifetime.INCARNATION,
-            self._keep_up,
+            self._maintain,
             self._wait,
             at_once=True,
             backoff=BACKOFF,
             end=self._free_all,
-            stop_owner=partial(self._give_up, "was abandoned"),
+            stop_owner=partial(self._log_abandoned, "was abandoned"),
             subject=index.id,
         )
-        self._task = self._coordinator.client.host.jobs.start(job, around.tasks)
+        self._task = self._coordinator.client.host.jobs.start(job, context.tasks)
         self._task.add_done_callback(lambda _: self._changes.close())
         self._task.add_done_callback(lambda _: self._idle.set())
 
@@ -147,7 +147,7 @@ class VectorIndex:
     @property
     def memory(self) -> int:
         """The approximate memory in bytes."""
-        return sum(entries.memory for entries in (self._entries, self._renewed) if entries is not None)
+        return sum(entries.memory for entries in (self._entries, self._rebuilt) if entries is not None)
 
     # ---- searching ---------------------------------------------------------------------------------
 
@@ -158,8 +158,8 @@ class VectorIndex:
             entries = self._entries
             if entries is None:
                 return None
-            most = min(max(DIFFERING_MIN, len(entries.slots) // 4), UNREAD_MAX)
-            differing = self._changes.differing(transaction, most - len(entries.odd))
+            limit = min(max(DIFFERING_MIN, len(entries.slots) // 4), UNREAD_MAX)
+            differing = self._changes.differing(transaction, limit - len(entries.odd))
             if differing is None:
                 return None
             search = partial(entries.nearest, around, count, breadth)
@@ -181,17 +181,17 @@ class VectorIndex:
 
     # ---- the task ----------------------------------------------------------------------------------
 
-    async def _keep_up(self) -> None:
+    async def _maintain(self) -> None:
         try:
             if self._entries is None:
                 # Import lazily: most nodes never need Faiss, and importing it takes 0.1 s.
                 await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
-                self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
+                self._entries = await self._on_thread(partial(self._load_entries, self._around.memory_left()))
             while await self._step():
                 pass
         except NoMemoryError, MemoryError:
             self.refused = True
-            self._give_up("does not fit into vectors.memory")
+            self._log_abandoned("does not fit into vectors.memory")
             self._task.cancel()
             await unpatched.sleep(0)  # receive the cancellation here, and not while the entries are freed
         except BaseException:
@@ -208,7 +208,7 @@ class VectorIndex:
         self._idle.clear()
         await self._around.clock.sleep(GATHER_SECONDS)
 
-    def _give_up(self, why: str) -> None:
+    def _log_abandoned(self, why: str) -> None:
         log.warning("vector index %s %s: queries compute all distances", self.name, why)
 
     async def _free_all(self) -> None:
@@ -221,20 +221,20 @@ class VectorIndex:
         async with self._lock:
             await self._on_thread(entries.drop_graph)
 
-    def _stored_entries(self, room: int) -> Entries:
-        """Load the entries from the index's file, or return empty ones. They can use up to `room` bytes."""
+    def _load_entries(self, memory_limit: int) -> Entries:
+        """Load the entries from the index's file, or return empty ones. They can use up to `memory_limit` bytes."""
         from shardforge.sql.vectors.entries import Entries
 
         directory = self._around.directory
         if directory is not None and (path := directory / files.name_of(self.definition)).exists():
             try:
-                if path.stat().st_size > room:
+                if path.stat().st_size > memory_limit:
                     raise NoMemoryError
                 entries = files.load(self.definition, directory)
             except (OSError, RuntimeError, ValueError) as error:
                 log.warning("rebuilding vector index %s, because its file cannot be read: %s", self.name, error)
             else:
-                self._loaded = files.load_state(entries, directory)
+                self._saved_state = files.load_state(entries, directory)
                 return entries
         return Entries(self.definition)
 
@@ -246,14 +246,14 @@ class VectorIndex:
         if changes.lost:
             await self._scan(entries)
             return True
-        for _ in range(READS_A_LINK):
+        for _ in range(READS_PER_LINK):
             keys = changes.unread(ROWS_A_TURN)
             if keys:
                 await self._read(entries, keys)
             if len(keys) < ROWS_A_TURN:
                 break
-        if entries.is_worn:
-            await self._renew(entries)
+        if entries.needs_rebuild:
+            await self._rebuild(entries)
             return True
         graph = entries.graph
         if graph is not None and graph.needs_links:
@@ -301,8 +301,8 @@ class VectorIndex:
             changes.begin_scan()
         try:
             async with self._reading() as (transaction, reader):
-                if not await self._enter_changed(entries, transaction, reader):
-                    await self._enter_all(entries, transaction, reader)
+                if not await self._index_changed(entries, transaction, reader):
+                    await self._index_all(entries, transaction, reader)
                 changes.scanned(transaction.snapshot)
         except BaseException:
             changes.doubt(self._coordinator.oracle.last)
@@ -310,34 +310,34 @@ class VectorIndex:
         if changes.lost:
             await self._around.clock.sleep(GATHER_SECONDS)
         else:
-            self._loaded = None
+            self._saved_state = None
 
-    async def _renew(self, worn: Entries) -> None:
+    async def _rebuild(self, old: Entries) -> None:
         self.building = True
-        if self._around.memory_left() < worn.memory:  # no room for both copies: queries bypass the index meanwhile
+        if self._around.memory_left() < old.memory:  # no room for both copies: queries bypass the index meanwhile
             self._changes.doubt(self._coordinator.oracle.last)
-            self._entries = type(worn)(self.definition)
+            self._entries = type(old)(self.definition)
         else:
-            self._renewed = renewed = type(worn)(self.definition)
+            self._rebuilt = rebuilt = type(old)(self.definition)
             try:
                 async with self._reading() as (transaction, reader):
-                    await self._enter_all(renewed, transaction, reader)
-                self._entries = renewed  # rows that changed meanwhile are still queued to be indexed
+                    await self._index_all(rebuilt, transaction, reader)
+                self._entries = rebuilt  # rows that changed meanwhile are still queued to be indexed
             finally:
-                self._renewed = None
-        await self._free(worn)
+                self._rebuilt = None
+        await self._free(old)
 
-    async def _enter_changed(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> bool:
-        """Like `_enter_all`, using the changes since the file's bookmark. Returns False if they are unknown."""
-        if self._loaded is None:
+    async def _index_changed(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> bool:
+        """Like `_index_all`, using the changes since the file's bookmark. Returns False if they are unknown."""
+        if self._saved_state is None:
             return False
-        bookmark, stale = self._loaded
+        bookmark, stale = self._saved_state
         client, changes = self._coordinator.client, self._changes
 
-        async def enter(keys: list[bytes]) -> None:
+        async def index_keys(keys: list[bytes]) -> None:
             for start in range(0, len(keys), ROWS_A_TURN):
-                some = keys[start : start + ROWS_A_TURN]
-                self._put(entries, some, await _vectors_of(some, transaction, reader))
+                batch = keys[start : start + ROWS_A_TURN]
+                self._put(entries, batch, await _vectors_of(batch, transaction, reader))
                 await yield_now(queued=True)
 
         try:
@@ -345,20 +345,20 @@ class VectorIndex:
             pages = hints_between(client, changes.spans, changes.owns, bookmark.timestamp, transaction.snapshot)
             async with aclosing(pages):
                 async for hints in pages:
-                    await enter(list({key: None for _, key in hints}))
+                    await index_keys(list({key: None for _, key in hints}))
         except QueryError as error:
-            if not is_refusal(error):
+            if not is_history_lost(error):
                 raise
             log.info("rescanning the table of vector index %s: the changes since it was saved are unknown", self.name)
-            self._loaded = None
+            self._saved_state = None
             return False
-        await enter(stale)
+        await index_keys(stale)
         return True
 
-    async def _enter_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
+    async def _index_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
         """Make the entries match the rows of a snapshot. No search uses them meanwhile."""
-        before = len(entries.keys)
-        present = bytearray(before)
+        old_slots = len(entries.keys)
+        present = bytearray(old_slots)
         entries.odd.clear()
         async with aclosing(transaction.scan_index(self._changes.space)) as chunks:
             async for pairs in chunks:
@@ -366,15 +366,15 @@ class VectorIndex:
                     part = pairs[start : start + ROWS_A_TURN]
                     keys = [key for key, _ in part]
                     self._put(entries, keys, await run_preemptible(reader.vectors, part))
-                    for key in keys if before else ():
+                    for key in keys if old_slots else ():
                         slot = entries.slots.get(key)
-                        if slot is not None and slot < before:
+                        if slot is not None and slot < old_slots:
                             present[slot] = 1
                     await yield_now(queued=True)
-        for start in range(0, before, UNREAD_MAX // 4):
-            slots = range(start, min(start + UNREAD_MAX // 4, before))
-            gone = [found for slot in slots if not present[slot] and (found := entries.keys[slot]) is not None]
-            entries.put(gone, [None] * len(gone))
+        for start in range(0, old_slots, UNREAD_MAX // 4):
+            slots = range(start, min(start + UNREAD_MAX // 4, old_slots))
+            deleted = [found for slot in slots if not present[slot] and (found := entries.keys[slot]) is not None]
+            entries.put(deleted, [None] * len(deleted))
             await yield_now(queued=True)
 
     async def _read(self, entries: Entries, keys: list[bytes]) -> None:
@@ -403,10 +403,10 @@ class VectorIndex:
 
     async def _save_bookmark(self, entries: Entries) -> None:
         """Record how the file differs from the table. This allocates no timestamp, so idle nodes stay idle."""
-        around, at = self._around, self._coordinator.oracle.last
-        assert around.directory is not None, "the entries have a file"
-        self._bookmark_due_ns = around.clock.monotonic_ns() + int(BOOKMARK_SECONDS * 1e9)
-        if around.lacks_space() or (self._bookmark is not None and self._bookmark.timestamp == at):
+        context, at = self._around, self._coordinator.oracle.last
+        assert context.directory is not None, "the entries have a file"
+        self._bookmark_due_ns = context.clock.monotonic_ns() + int(BOOKMARK_SECONDS * 1e9)
+        if context.lacks_space() or (self._bookmark is not None and self._bookmark.timestamp == at):
             return
         bookmark = await take_bookmark(self._coordinator.client, self._changes.space, at)
         unread = await self._changes.unread_up_to(at)
@@ -414,7 +414,7 @@ class VectorIndex:
             return
         try:
             if bookmark.supersedes(self._bookmark):
-                await self._on_thread(partial(files.save_state, entries, bookmark, unread, around.directory))
+                await self._on_thread(partial(files.save_state, entries, bookmark, unread, context.directory))
             self._bookmark = bookmark
         except OSError as error:
             log.warning("could not save the bookmark of vector index %s: %s", self.name, error)

@@ -51,27 +51,27 @@ class VectorIndexes:
         self._around = VectorIndexContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory
         self._indexes: dict[Definition, VectorIndex] = {}
-        self._tidying = Tasks()
+        self._cleanup_tasks = Tasks()
         self._closed = False
-        self._is_alone = catalog.coordinator.client.is_alone
+        self._is_standalone = catalog.coordinator.client.is_alone
         self._defined: dict[Definition, tuple[str, Table, Index]] = {}
         self._by_table: dict[TablePlace, list[Definition]] = {}
         """The definitions of each table that has vector indexes."""
         snapshots = [catalog.current(database.name) for database in catalog.databases()]
         with_vectors = [one for one in snapshots if one.extensions.named("vector") is not None]
-        self._follow([(one.database.id, table.id) for one in with_vectors for table in one.tables()])
+        self._sync_tables([(one.database.id, table.id) for one in with_vectors for table in one.tables()])
         catalog.listeners.append(self._published)
         if directory is not None and directory.exists():
             for definition in self._defined:
                 if (directory / files.name_of(definition)).exists():
                     self._kept(definition)
-            self._tidy_soon([])  # an index may have been dropped while this node was down
+            self._schedule_cleanup([])  # an index may have been dropped while this node was down
 
     async def close(self) -> None:
         """Close all indexes. Their files are kept."""
         self._closed = True
-        self._follow(list(self._by_table))
-        await self._tidying.join()
+        self._sync_tables(list(self._by_table))
+        await self._cleanup_tasks.join()
 
     @property
     def memory(self) -> int:
@@ -85,8 +85,8 @@ class VectorIndexes:
         self, table: Table, index: Index, transaction: Transaction, around: bytes | str, count: int, breadth: int
     ) -> Proposal | None:
         """Ask this process's copy of the index for the nearest rows. Return None if there is no copy."""
-        kept = self._kept(definition_of(table, index))
-        return None if kept is None else await kept.propose(transaction, around, count, breadth)
+        vector_index = self._kept(definition_of(table, index))
+        return None if vector_index is None else await vector_index.propose(transaction, around, count, breadth)
 
     def _kept(self, definition: Definition) -> VectorIndex | None:
         """Return the index with this definition, and start building it if necessary.
@@ -103,51 +103,51 @@ class VectorIndexes:
 
     async def wait_until_current(self) -> None:
         """Wait until every index has caught up with the catalog and with its table, or has been abandoned."""
-        await self._tidying.join()
+        await self._cleanup_tasks.join()
         for index in list(self._indexes.values()):
             await index.wait_until_current()
 
     # ---- following the catalog ---------------------------------------------------------------------
 
     def _published(self, revision: Revision) -> None:
-        places = {(change.database_id, change.id): None for change in revision.changes if change.kind == "relation"}
+        table_refs = {(change.database_id, change.id): None for change in revision.changes if change.kind == "relation"}
         if any(change.kind == "database" for change in revision.changes):  # it may have been dropped or renamed
-            places.update(dict.fromkeys(self._by_table))
+            table_refs.update(dict.fromkeys(self._by_table))
         dropped = {(change.database_id, change.id) for change in revision.changes if change.descriptor is None}
-        self._follow(list(places), dropped)
+        self._sync_tables(list(table_refs), dropped)
 
-    def _follow(self, places: list[TablePlace], dropped: Collection[TablePlace] = ()) -> None:
+    def _sync_tables(self, table_refs: list[TablePlace], dropped: Collection[TablePlace] = ()) -> None:
         """Start building the new indexes of these tables, and freeing the dropped ones.
 
         On a standby, the ids of a `dropped` table may have been reused by a table whose rows are stored elsewhere.
         """
-        void = {definition for place in dropped for definition in self._by_table.get(place, ())}
-        former = [definition for place in places for definition in self._by_table.pop(place, ())]
+        invalidated = {definition for place in dropped for definition in self._by_table.get(place, ())}
+        former = [definition for place in table_refs for definition in self._by_table.pop(place, ())]
         for definition in former:
             del self._defined[definition]
-        wanted = [] if self._closed else [definition for place in places for definition in self._define(place)]
-        gone = [one for one in former if one in self._indexes and (one in void or one not in self._defined)]
-        if gone:  # memory may be available now
-            refused = [one for one, index in self._indexes.items() if index.refused and one not in gone]
-            self._tidy_soon([self._indexes.pop(definition) for definition in gone + refused])
-            wanted += refused
-        for definition in wanted if self._is_alone() else ():
+        to_build = [] if self._closed else [definition for place in table_refs for definition in self._define(place)]
+        to_close = [one for one in former if one in self._indexes and (one in invalidated or one not in self._defined)]
+        if to_close:  # memory may be available now
+            refused = [one for one, index in self._indexes.items() if index.refused and one not in to_close]
+            self._schedule_cleanup([self._indexes.pop(definition) for definition in to_close + refused])
+            to_build += refused
+        for definition in to_build if self._is_standalone() else ():
             self._kept(definition)
 
-    def _define(self, place: TablePlace) -> list[Definition]:
+    def _define(self, table_ref: TablePlace) -> list[Definition]:
         """Record a table's current vector indexes, and return their definitions."""
-        snapshot = self._around.catalog.snapshot_of(place[0])
-        table = None if snapshot is None else snapshot.table_by_id(place[1])
+        snapshot = self._around.catalog.snapshot_of(table_ref[0])
+        table = None if snapshot is None else snapshot.table_by_id(table_ref[1])
         if snapshot is None or table is None or not (found := vector_indexes(table)):
             return []
-        self._by_table[place] = list(found)
+        self._by_table[table_ref] = list(found)
         self._defined.update({one: (snapshot.database.name, table, index) for one, index in found.items()})
         return list(found)
 
-    def _tidy_soon(self, gone: list[VectorIndex]) -> None:
-        _ = self._tidying.spawn(self._tidy(gone), "dropped vector indexes")
+    def _schedule_cleanup(self, gone: list[VectorIndex]) -> None:
+        _ = self._cleanup_tasks.spawn(self._cleanup(gone), "dropped vector indexes")
 
-    async def _tidy(self, gone: list[VectorIndex]) -> None:
+    async def _cleanup(self, gone: list[VectorIndex]) -> None:
         """Close indexes, and remove the files that belong to no index in the catalog."""
         for index in gone:
             await index.close()

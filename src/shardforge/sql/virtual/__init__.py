@@ -1,7 +1,7 @@
 """The tables of pg_catalog and information_schema, whose rows are computed when they are read.
 
 A function decorated with `@rows_of` builds a table's rows from the catalog snapshot and the node's state. Rows that
-depend only on the catalog use `@kept_rows_of`. They are cached, and survive DDL that does not affect them.
+depend only on the catalog use `@cached_rows_of`. They are cached, and survive DDL that does not affect them.
 
 To add a table, list its columns in `data/relations.tsv`, write such a function in a module here, and add the module to
 `_MODULES`.

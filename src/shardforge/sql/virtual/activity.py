@@ -80,12 +80,12 @@ def pg_locks(ctx: VirtualContext) -> Iterator[Record]:
     writers = {pid for pid, _, mode, granted in ctx.table_locks() if granted and mode > TableLockMode.ACCESS_SHARE}
     sessions = list(ctx.activity())
     names = {a.pid: f"{a.pid}/{(a.xact_start or 0) % 2**32}" for a in sessions}
-    own = (_own_id(a.pid, ctx.number_of(a)) for a in sessions if a.pid in writers and a.number is not None)
-    for lock in chain(own, _locks(ctx)):
+    xid_locks = (_own_xid_lock(a.pid, ctx.number_of(a)) for a in sessions if a.pid in writers and a.number is not None)
+    for lock in chain(xid_locks, _locks(ctx)):
         yield {**lock, "virtualtransaction": names[lock["pid"]]} if lock["pid"] in names else lock
 
 
-def _own_id(pid: int, number: int) -> Record:
+def _own_xid_lock(pid: int, number: int) -> Record:
     """The lock that PostgreSQL gives a transaction on its own id once it does more than read."""
     return {
         "locktype": "transactionid",
@@ -138,12 +138,12 @@ def _locks(ctx: VirtualContext) -> Iterator[Record]:
 def pg_settings(ctx: VirtualContext) -> Iterator[Record]:
     """The session's parameters."""
     for setting in ctx.settings.all():
-        given_by = "configuration file" if setting.read_only else "user"
-        changed = "session" if setting.value != setting.reset else given_by
+        reset_source = "configuration file" if setting.read_only else "user"
+        source = "session" if setting.value != setting.reset else reset_source
         yield {
             "name": setting.name,
             "setting": setting.value,
-            "source": "default" if setting.value == setting.reset == setting.default else changed,
+            "source": "default" if setting.value == setting.reset == setting.default else source,
             "boot_val": setting.default,
             "reset_val": setting.reset,
             "pending_restart": False,
@@ -210,11 +210,11 @@ def _kind_of(setting: Setting) -> Record:
 @rows_of("pg_prepared_statements")
 def pg_prepared_statements(ctx: VirtualContext) -> Iterator[Record]:
     """The session's prepared statements."""
-    for name, text, moment, types, results, from_sql in ctx.prepared_statements():
+    for name, text, prepared_us, types, results, from_sql in ctx.prepared_statements():
         yield {
             "name": name,
             "statement": text,
-            "prepare_time": moment,
+            "prepare_time": prepared_us,
             "parameter_types": Array(types),
             "result_types": None if results is None else Array(results),
             "from_sql": from_sql,
@@ -226,29 +226,29 @@ def pg_prepared_statements(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_cursors")
 def pg_cursors(ctx: VirtualContext) -> Iterator[Record]:
     """The session's cursors."""
-    for name, text, holdable, binary, scrollable, moment in ctx.cursors():
+    for name, text, holdable, binary, scrollable, created_us in ctx.cursors():
         yield {
             "name": name,
             "statement": text,
             "is_holdable": holdable,
             "is_binary": binary,
             "is_scrollable": scrollable,
-            "creation_time": moment,
+            "creation_time": created_us,
         }
 
 
 @rows_of("pg_timezone_names")
 def pg_timezone_names(ctx: VirtualContext) -> Iterator[Record]:
     """Every time zone, with its offset at the statement's time."""
-    moment = ctx.statement_us
+    now_us = ctx.statement_us
     for name in sorted(zone_names().values()):
         zone = find_zone(name)
         assert zone is not None, "it is listed"
         yield {
             "name": name,
-            "abbrev": zone.abbreviation_at(moment),
-            "utc_offset": Interval(0, 0, zone.offset_at(moment) * 1_000_000),
-            "is_dst": isinstance(zone, NamedZone) and zone.saves_daylight_at(moment),
+            "abbrev": zone.abbreviation_at(now_us),
+            "utc_offset": Interval(0, 0, zone.offset_at(now_us) * 1_000_000),
+            "is_dst": isinstance(zone, NamedZone) and zone.saves_daylight_at(now_us),
         }
 
 

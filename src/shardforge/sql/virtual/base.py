@@ -5,7 +5,7 @@ supplies a relation's rows with a generator function that takes the context and 
 row. A column missing from the dictionary is NULL. There are two ways to register a generator:
 
 - `@rows_of("pg_locks")` runs it on every scan.
-- `@kept_rows_of("pg_class")` caches its rows (see `row_cache`). A table can have several such generators, called
+- `@cached_rows_of("pg_class")` caches its rows (see `row_cache`). A table can have several such generators, called
   *sections*, whose rows are concatenated.
 
 A relation in `EMPTY` has no rows by design. A relation that is neither registered nor in `EMPTY` does not exist.
@@ -43,7 +43,7 @@ _SCHEMA_COLUMNS: Final = ("schemaname", "table_schema", "object_schema", "constr
 _DISTINCT: Final = ("check_constraints", "check_constraint_routine_usage")
 """These views omit a constraint's table, so identical constraints of several tables are listed once."""
 
-_MAKERS: Final[dict[tuple[str, str], Make]] = {}
+_GENERATORS: Final[dict[tuple[str, str], Make]] = {}
 _SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, Divided | None]]]] = {}
 
 EMPTY: Final = frozenset(
@@ -94,14 +94,14 @@ def rows_of(name: str, schema: str = "pg_catalog") -> Callable[[Make], Make]:
     """Register the decorated function as the row generator of a catalog table."""
 
     def register(make: Make) -> Make:
-        assert (schema, name) not in _MAKERS, "a catalog table has one generator"
-        _MAKERS[schema, name] = make
+        assert (schema, name) not in _GENERATORS, "a catalog table has one generator"
+        _GENERATORS[schema, name] = make
         return make
 
     return register
 
 
-def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = False) -> Callable[[Make], Make]:
+def cached_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = False) -> Callable[[Make], Make]:
     """Register the decorated function as the next section of a table whose rows are cached.
 
     The function may read only `ctx.snapshot`, and must wrap session-dependent text in `Printed`. With `by_relation`, it
@@ -115,8 +115,8 @@ def kept_rows_of(name: str, schema: str = "pg_catalog", *, by_relation: bool = F
     return register
 
 
-def kept_rows_of_each(name: str, divided: Divided, schema: str = "pg_catalog") -> Callable[[MakeOfOne], MakeOfOne]:
-    """As `kept_rows_of`, for a function that generates the rows of one type, routine, named object or schema."""
+def cached_rows_of_each(name: str, divided: Divided, schema: str = "pg_catalog") -> Callable[[MakeOfOne], MakeOfOne]:
+    """As `cached_rows_of`, for a function that generates the rows of one type, routine, named object or schema."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
         _SECTIONS.setdefault((schema, name), []).append((partial(_of_each, make, divided), divided))
@@ -153,8 +153,8 @@ def _columns(text: str, version: int) -> tuple[Column, ...]:
         name, type_oid, not_null, *span = part.split(":")
         if not span or version in versions_in(*span):
             domain = _DOMAINS.get(domain_oid(int(type_oid)))
-            below, above = (int(type_oid), 0) if domain is None else (domain.type_oid, domain.id)
-            columns.append(Column(len(columns) + 1, name, below, not_null=not_null == "1", domain=above))
+            base_type, domain_id = (int(type_oid), 0) if domain is None else (domain.type_oid, domain.id)
+            columns.append(Column(len(columns) + 1, name, base_type, not_null=not_null == "1", domain=domain_id))
     return tuple(columns)
 
 
@@ -173,7 +173,7 @@ def _generator(make: Make, names: list[str]) -> Rows:
     return rows
 
 
-def _fresh_rows(sections: list[Section], ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
+def _uncached_rows(sections: list[Section], ctx: VirtualContext) -> Iterator[tuple[Any, ...]]:
     return (printed(row, ctx) for section in sections for row in section.rows(ctx))
 
 
@@ -195,7 +195,7 @@ def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
     for schema, name, oid, kind, type_oid, columns_text, *span in lines_of("relations"):
         if span and version not in versions_in(*span):
             continue
-        make = _MAKERS.get((schema, name)) or (_no_rows if name in EMPTY else None)
+        make = _GENERATORS.get((schema, name)) or (_no_rows if name in EMPTY else None)
         if make is None and (schema, name) not in _SECTIONS:
             continue
         columns = _columns(columns_text, version)
@@ -205,7 +205,7 @@ def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
             rows = _generator(make, names)
         else:
             sections = [Section(_generator(one, names), divided) for one, divided in _SECTIONS[schema, name]]
-            rows, find = partial(_fresh_rows, sections), partial(find_rows, sections)
+            rows, find = partial(_uncached_rows, sections), partial(find_rows, sections)
         if schema == INFORMATION:
             rows, find = partial(_seen, name, rows), None if find is None else partial(_seen, name, find)
         found[schema, name] = VirtualTable(int(oid), schema, name, columns, rows, kind, int(type_oid), find)

@@ -38,12 +38,12 @@ def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
         if found is None:
             continue
         for column in table.columns:
-            is_shown = not (column.hidden or column.virtual) and _is_known(found.columns.get(column.id))
+            is_shown = not (column.hidden or column.virtual) and _has_statistics(found.columns.get(column.id))
             if is_shown and _may_read(access, table.id, column.id):
                 record = _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
                 yield record | {"starelid": table.id, "staattnum": column.id}
         if access is None or (access.owns(table) and _may_read(access, table.id, 0)):  # indexes have no grants
-            yield from _of_expressions(ctx, table, found)
+            yield from _expression_stats(ctx, table, found)
 
 
 def _may_read(access: Access | None, oid: int, column: int) -> bool:
@@ -77,19 +77,19 @@ def pg_statistic(ctx: VirtualContext) -> Iterator[Record]:
         yield row
 
 
-def _is_known(found: ColumnStatistics | None) -> bool:
+def _has_statistics(found: ColumnStatistics | None) -> bool:
     """Whether a column has real statistics. The sample of an empty table yields none."""
     return found is not None and found != ColumnStatistics(found.type_oid, 0.0, 0.0, 0)
 
 
-def _of_expressions(ctx: VirtualContext, table: Table, statistics: TableStatistics) -> Iterator[Record]:
+def _expression_stats(ctx: VirtualContext, table: Table, statistics: TableStatistics) -> Iterator[Record]:
     for index in table.indexes:
         found = statistics.indexes.get(index.id)
         if found is not None and found.expressions and statistics.rows:
             names = column_labels(ctx.snapshot, table, index.columns)
-            for place, values in found.expressions.items():
-                record = _record(ctx, table, index.name, names[place], values, statistics.rows * found.share)
-                yield record | {"starelid": index.id, "staattnum": place + 1}
+            for position, values in found.expressions.items():
+                record = _record(ctx, table, index.name, names[position], values, statistics.rows * found.share)
+                yield record | {"starelid": index.id, "staattnum": position + 1}
 
 
 def _record(

@@ -16,7 +16,7 @@ from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each
+from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each
 from shardforge.sql.virtual.relations import visible_indexes
 from shardforge.sql.virtual.row_cache import Divided
 
@@ -46,7 +46,7 @@ def _constraint(schema: int, **fields: Any) -> Record:
     }
 
 
-@kept_rows_of("pg_constraint", by_relation=True)
+@cached_rows_of("pg_constraint", by_relation=True)
 def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
     """The keys, checks, foreign keys and NOT NULLs of tables, and constraint triggers."""
     for table in ctx.snapshot.tables():
@@ -54,7 +54,7 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
             if index.constraint:
                 yield _key(ctx.snapshot, table, index)
         for check in table.checks:
-            yield _check(table, check, _parent_has(ctx.snapshot, table, check))
+            yield _check(table, check, _parent_has_check(ctx.snapshot, table, check))
         for key in table.foreign_keys:
             yield _foreign_key(ctx.snapshot, table, key)
         yield from _not_nulls(ctx.snapshot, table)
@@ -73,7 +73,7 @@ def pg_constraint(ctx: VirtualContext) -> Iterator[Record]:
                 )
 
 
-@kept_rows_of_each("pg_constraint", Divided.BY_TYPE)
+@cached_rows_of_each("pg_constraint", Divided.BY_TYPE)
 def domain_constraints(ctx: VirtualContext, domain: UserType) -> Iterator[Record]:
     """The checks of a domain."""
     if isinstance(domain, Domain):
@@ -89,7 +89,7 @@ def domain_constraints(ctx: VirtualContext, domain: UserType) -> Iterator[Record
             )
 
 
-@kept_rows_of("pg_constraint")
+@cached_rows_of("pg_constraint")
 def information_domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """The checks of the domains of information_schema."""
     return (record for domain in INFORMATION_DOMAINS for record in domain_constraints(ctx, domain))
@@ -115,15 +115,15 @@ def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
 
 def _inherited(snapshot: CatalogSnapshot, parent: int) -> Record:
     """The columns that mark a partition's key as inherited from an index of its parent."""
-    above = snapshot.relation_by_id(parent) if parent else None
-    if not isinstance(above, IndexRelation) or not above.index.constraint_oid:
+    parent_index = snapshot.relation_by_id(parent) if parent else None
+    if not isinstance(parent_index, IndexRelation) or not parent_index.index.constraint_oid:
         return {}
-    return {"conislocal": False, "coninhcount": 1, "conparentid": above.index.constraint_oid}
+    return {"conislocal": False, "coninhcount": 1, "conparentid": parent_index.index.constraint_oid}
 
 
-def _parent_has(snapshot: CatalogSnapshot, table: Table, check: Check) -> bool:
-    above = None if table.bound is None else snapshot.table_by_id(table.bound.parent)
-    return above is not None and any(other.name == check.name for other in above.checks)
+def _parent_has_check(snapshot: CatalogSnapshot, table: Table, check: Check) -> bool:
+    parent = None if table.bound is None else snapshot.table_by_id(table.bound.parent)
+    return parent is not None and any(other.name == check.name for other in parent.checks)
 
 
 def _check(table: Table, check: Check, inherited: bool) -> Record:
@@ -176,15 +176,15 @@ def referenced_index(target: Table, columns: tuple[int, ...]) -> Index | None:
 def _foreign_key(snapshot: CatalogSnapshot, table: Table, key: ForeignKey) -> Record:
     target = snapshot.table_by_id(key.target)
     index = None if target is None else referenced_index(target, key.target_columns)
-    own = {c.id: c.type_oid for c in table.columns}
-    other = {} if target is None else {c.id: c.type_oid for c in target.columns}
+    column_types = {c.id: c.type_oid for c in table.columns}
+    target_types = {} if target is None else {c.id: c.type_oid for c in target.columns}
     equal = btree_operators()
-    mixed, left, right = [], [], []
+    pk_fk_ops, pk_pk_ops, fk_fk_ops = [], [], []
     for column_id, target_id in zip(key.columns, key.target_columns, strict=True):
-        a, b = (25 if t == 1043 else t for t in (other.get(target_id, 0), own[column_id]))
-        left.append(equal.get((a, a, EQUAL), 0))
-        mixed.append(equal.get((a, b, EQUAL), left[-1]))
-        right.append(equal.get((b, b, EQUAL), 0))
+        a, b = (25 if t == 1043 else t for t in (target_types.get(target_id, 0), column_types[column_id]))
+        pk_pk_ops.append(equal.get((a, a, EQUAL), 0))
+        pk_fk_ops.append(equal.get((a, b, EQUAL), pk_pk_ops[-1]))
+        fk_fk_ops.append(equal.get((b, b, EQUAL), 0))
     return _constraint(
         table.schema_id,
         conrelid=table.id,
@@ -205,7 +205,7 @@ def _foreign_key(snapshot: CatalogSnapshot, table: Table, key: ForeignKey) -> Re
         conkey=Array(key.columns),
         confkey=Array(key.target_columns),
         confdelsetcols=Array(key.delete_columns) if key.delete_columns else None,
-        conpfeqop=Array(tuple(mixed)),
-        conppeqop=Array(tuple(left)),
-        conffeqop=Array(tuple(right)),
+        conpfeqop=Array(tuple(pk_fk_ops)),
+        conppeqop=Array(tuple(pk_pk_ops)),
+        conffeqop=Array(tuple(fk_fk_ops)),
     )

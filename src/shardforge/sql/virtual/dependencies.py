@@ -37,7 +37,7 @@ from shardforge.sql.catalog.named_objects import (
     SearchConfiguration,
 )
 from shardforge.sql.catalog.object_names import dictionaries_of
-from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, EXTENSION_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
@@ -51,7 +51,7 @@ from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.extensions import CATALOGS
 from shardforge.sql.virtual.relations import (
@@ -108,7 +108,7 @@ def _depends(
     }
 
 
-@kept_rows_of("pg_depend", by_relation=True)
+@cached_rows_of("pg_depend", by_relation=True)
 def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
     """The dependencies of relations and of their columns, indexes, constraints, policies, rules and triggers."""
     for relation in ctx.snapshot.relations():
@@ -139,7 +139,7 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
     yield from _trigger_depends(ctx)
 
 
-@kept_rows_of_each("pg_depend", Divided.BY_ROUTINE)
+@cached_rows_of_each("pg_depend", Divided.BY_ROUTINE)
 def routine_depends(ctx: VirtualContext, known: Known) -> Iterator[Record]:
     """The dependencies of a user-defined routine, and of the casts that call it."""
     routine = known.routine
@@ -148,7 +148,7 @@ def routine_depends(ctx: VirtualContext, known: Known) -> Iterator[Record]:
         yield from (_depends(CAST, cast.oid, PROC, routine.id, "n") for cast in routine.casts)
 
 
-@kept_rows_of_each("pg_depend", Divided.BY_NAMED_OBJECT)
+@cached_rows_of_each("pg_depend", Divided.BY_NAMED_OBJECT)
 def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
     """The dependencies of extended statistics, of a collation or of another named object."""
     if named.schema_id:
@@ -157,7 +157,7 @@ def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
         for part in named.columns or (0,):
             yield _depends(EXTENDED_STATISTICS, named.id, CLASS, named.table, "a", refsub=part)
         for text in named.expressions:
-            yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
+            yield from _expression_depends(ctx, EXTENDED_STATISTICS, named.id, text)
     for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
         yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
     if isinstance(named, OperatorClass):
@@ -172,17 +172,17 @@ def _member_depends(family: int, member: FamilyMember) -> Iterator[Record]:
 
     From these rows, pg_dump decides whether to dump the member with its class or with its family.
     """
-    own, target = (FAMILY_OPERATOR, OPERATOR) if member.kind == "operator" else (FAMILY_FUNCTION, PROC)
-    for table, used in ((target, member.target), (OPFAMILY, member.sort_family)):
+    member_class, target_class = (FAMILY_OPERATOR, OPERATOR) if member.kind == "operator" else (FAMILY_FUNCTION, PROC)
+    for table, used in ((target_class, member.target), (OPFAMILY, member.sort_family)):
         if used >= FIRST_USER_OID or used in pgdata.EXTENSION_OIDS:
-            yield _depends(own, member.oid, table, used, "n" if member.of_class else "a")
+            yield _depends(member_class, member.oid, table, used, "n" if member.of_class else "a")
     if member.of_class:
-        yield _depends(own, member.oid, OPCLASS, member.of_class, "i")
+        yield _depends(member_class, member.oid, OPCLASS, member.of_class, "i")
     else:
-        yield _depends(own, member.oid, OPFAMILY, family, "a")
+        yield _depends(member_class, member.oid, OPFAMILY, family, "a")
 
 
-@kept_rows_of_each("pg_depend", Divided.BY_TYPE)
+@cached_rows_of_each("pg_depend", Divided.BY_TYPE)
 def type_depends(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
     """The dependencies of a type."""
     yield _depends(TYPE, found.id, NAMESPACE, found.schema_id, "n")
@@ -196,8 +196,8 @@ def type_depends(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
             yield _depends(TYPE, found.id, TYPE, used, "n")
         for check in found.checks:
             yield _depends(CONSTRAINT, check.oid, TYPE, found.id, "a")
-            yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
-        yield from _calls(ctx, TYPE, found.id, found.default)
+            yield from _expression_depends(ctx, CONSTRAINT, check.oid, check.expression)
+        yield from _expression_depends(ctx, TYPE, found.id, found.default)
 
 
 def _rule_depends(ctx: VirtualContext) -> Iterator[Record]:
@@ -213,7 +213,7 @@ def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
             yield _depends(TRIGGER, trigger.oid, CLASS, relation.id, "a")
             columns = tuple((relation.id, column_id) for column_id in trigger.columns)
             yield from _uses(ctx, TRIGGER, trigger.oid, Uses((), columns, (trigger.routine,)))
-            yield from _calls(ctx, TRIGGER, trigger.oid, trigger.condition)
+            yield from _expression_depends(ctx, TRIGGER, trigger.oid, trigger.condition)
             if trigger.constraint:
                 yield _depends(CONSTRAINT, trigger.oid, TRIGGER, trigger.oid, "i")
                 yield _depends(CONSTRAINT, trigger.oid, CLASS, relation.id, "a")
@@ -252,7 +252,7 @@ def _uses(
             yield _depends(classid, oid, table, used, "n")
 
 
-def _calls(ctx: VirtualContext, classid: int, oid: int, *texts: str | None) -> Iterator[Record]:
+def _expression_depends(ctx: VirtualContext, classid: int, oid: int, *texts: str | None) -> Iterator[Record]:
     """The dependencies on the objects that stored expressions reference."""
     named, relations, operators = (
         {used for text in texts if text for used in find(text)}
@@ -263,7 +263,7 @@ def _calls(ctx: VirtualContext, classid: int, oid: int, *texts: str | None) -> I
         yield _depends(classid, oid, OPERATOR, operator, "n")
 
 
-@kept_rows_of("pg_depend")
+@cached_rows_of("pg_depend")
 def extension_depends(ctx: VirtualContext) -> Iterator[Record]:
     for extension in ctx.snapshot.extensions:
         yield _depends(EXTENSION, extension.id, NAMESPACE, extension.schema_id, "n")
@@ -291,7 +291,7 @@ def _members(extension: Extension) -> Iterator[Record]:
     if pgdata.extension_of(UNACCENT) == extension.name:
         yield _depends(SEARCH_DICTIONARY, UNACCENT, EXTENSION, extension.id, "e")
         yield _depends(SEARCH_TEMPLATE, TEMPLATES["unaccent"], EXTENSION, extension.id, "e")
-    for method, source in OF_EXTENSIONS.items():
+    for method, source in EXTENSION_METHODS.items():
         if source == extension.name:
             yield _depends(ACCESS_METHOD, ACCESS_METHODS[method], EXTENSION, extension.id, "e")
     for opclass in pgdata.opclasses():
@@ -306,12 +306,12 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
     for oid in dict.fromkeys([*(parameter.type_oid for parameter in routine.parameters), routine.result_type]):
         for used in type_below(oid) or ([oid] if ctx.snapshot.row_type(oid) is not None else []):
             yield _depends(PROC, routine.id, TYPE, used, "n")
-    if (own := routine.aggregate) is not None:
-        parts = sorted({own.transition, own.final, own.state_type, *type_below(own.state_type)})
+    if (aggregate := routine.aggregate) is not None:
+        parts = sorted({aggregate.transition, aggregate.final, aggregate.state_type, *type_below(aggregate.state_type)})
         yield from _uses(ctx, PROC, routine.id, Uses((), (), tuple(oid for oid in parts if oid >= FIRST_USER_OID)))
     if routine.uses is not None:
         yield from _uses(ctx, PROC, routine.id, routine.uses, routine.bindings)
-    yield from _calls(ctx, PROC, routine.id, *expressions_of(routine))
+    yield from _expression_depends(ctx, PROC, routine.id, *expressions_of(routine))
     domains = {parameter.domain & ~1 for parameter in routine.parameters} | {routine.result_domain & ~1}
     for domain in sorted(domains - {0}):
         yield _depends(PROC, routine.id, TYPE, domain, "n")
@@ -328,14 +328,14 @@ def _partition_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
     for parent in () if table.inheritance is None else table.inheritance.parents:
         yield _depends(CLASS, table.id, CLASS, parent, "n")
     for index in table.indexes:
-        above = ctx.snapshot.relation_by_id(index.parent) if index.parent else None
-        if isinstance(above, IndexRelation):
-            pairs: list[tuple[int, int, int]] = [(CLASS, index.id, above.id)]
+        parent_index = ctx.snapshot.relation_by_id(index.parent) if index.parent else None
+        if isinstance(parent_index, IndexRelation):
+            pairs: list[tuple[int, int, int]] = [(CLASS, index.id, parent_index.id)]
             if index.constraint:
-                pairs.append((CONSTRAINT, index.constraint_oid, above.index.constraint_oid))
-            for kind, own, whole in pairs:
-                yield _depends(kind, own, kind, whole, "P")
-                yield _depends(kind, own, CLASS, table.id, "S")
+                pairs.append((CONSTRAINT, index.constraint_oid, parent_index.index.constraint_oid))
+            for classid, child_oid, parent_oid in pairs:
+                yield _depends(classid, child_oid, classid, parent_oid, "P")
+                yield _depends(classid, child_oid, CLASS, table.id, "S")
 
 
 def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
@@ -348,7 +348,7 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
             continue
         oid = column_oid(table.id, column.id)
         yield _depends(ATTRDEF, oid, CLASS, table.id, "a", refsub=column.id)
-        yield from _calls(ctx, ATTRDEF, oid, text)
+        yield from _expression_depends(ctx, ATTRDEF, oid, text)
     for index in visible_indexes(table):
         if index.constraint:
             yield _depends(CLASS, index.id, CONSTRAINT, index.constraint_oid, "i")
@@ -363,7 +363,7 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
         for part in index.columns:
             if own_oid(part.collation):
                 yield _depends(owner_class, owner, COLLATION, own_oid(part.collation), "n")
-        yield from _calls(ctx, owner_class, owner, *texts)
+        yield from _expression_depends(ctx, owner_class, owner, *texts)
     for oid, not_null in listed_not_nulls(ctx.snapshot, table).items():
         yield _depends(CONSTRAINT, oid, CLASS, table.id, "a", refsub=not_null.column.id)
     for check in table.checks:
@@ -371,7 +371,7 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
             yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "a", refsub=column_id)
             if column_id:
                 yield _depends(CONSTRAINT, check.oid, CLASS, table.id, "n", refsub=column_id)
-        yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
+        yield from _expression_depends(ctx, CONSTRAINT, check.oid, check.expression)
     for policy in table.policies:
         yield _depends(POLICY, policy.oid, CLASS, table.id, "a")
         for query in filter(None, (policy.using, policy.check)):
@@ -415,13 +415,13 @@ def _role_uses(snapshot: CatalogSnapshot) -> Iterator[tuple[int, int, int, str, 
         for found in objects:
             yield classid, found.id, 0, "o", {found.owner}
             for column, acl in {0: getattr(found, "acl", None), **getattr(found, "column_acls", {})}.items():
-                yield classid, found.id, column, "a", _named_in(acl) - {found.owner}
+                yield classid, found.id, column, "a", _roles_in_acl(acl) - {found.owner}
     for table in snapshot.tables():
         yield from ((POLICY, policy.oid, 0, "r", set(policy.roles)) for policy in table.policies)
     for number, entry in enumerate(snapshot.database.default_acls, start=1):
         yield DEFAULT_ACL, number, 0, "o", {entry.role}
-        yield DEFAULT_ACL, number, 0, "a", _named_in(entry.acl) - {entry.role}
+        yield DEFAULT_ACL, number, 0, "a", _roles_in_acl(entry.acl) - {entry.role}
 
 
-def _named_in(acl: AccessList) -> set[int]:
+def _roles_in_acl(acl: AccessList) -> set[int]:
     return {role for grant in acl or () for role in (grant.grantee, grant.grantor)}

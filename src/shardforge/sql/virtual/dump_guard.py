@@ -28,12 +28,12 @@ _Features = Iterator[tuple[int, str]]
 
 def check_dump_of_roles(ctx: VirtualContext) -> None:
     """Fail if the client is a dump program and a role uses a feature that its dump would lose. Raises: 0A000."""
-    _check(ctx, _of_roles(ctx.snapshot))
+    _check(ctx, _role_features(ctx.snapshot))
 
 
 def check_dump_of_database(ctx: VirtualContext) -> None:
     """Fail if the client is a dump program and the database uses a feature that its dump would lose. Raises: 0A000."""
-    _check(ctx, _of_database(ctx.snapshot))
+    _check(ctx, _database_features(ctx.snapshot))
 
 
 def _check(ctx: VirtualContext, features: _Features) -> None:
@@ -52,7 +52,7 @@ def _check(ctx: VirtualContext, features: _Features) -> None:
         )
 
 
-def _of_roles(catalog: CatalogSnapshot) -> _Features:
+def _role_features(catalog: CatalogSnapshot) -> _Features:
     for role in each(list(catalog.roles())):
         if role.needs_admin_option:
             yield OPTIONS_SINCE, f'the limits on CREATEROLE of role "{role.name}"'
@@ -64,7 +64,7 @@ def _of_roles(catalog: CatalogSnapshot) -> _Features:
                 yield OPTIONS_SINCE, f"the options of {membership}"
 
 
-def _of_database(catalog: CatalogSnapshot) -> _Features:
+def _database_features(catalog: CatalogSnapshot) -> _Features:
     if any(_has_maintain(entry.acl) for entry in catalog.database.default_acls):
         yield MAINTAIN_SINCE, "MAINTAIN in default privileges"
     for found in each(list(catalog.relations())):

@@ -8,12 +8,12 @@ from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of_each
+from shardforge.sql.virtual.base import Record, cached_rows_of_each
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.row_cache import Divided
 
 
-@kept_rows_of_each("pg_statistic_ext", Divided.BY_NAMED_OBJECT)
+@cached_rows_of_each("pg_statistic_ext", Divided.BY_NAMED_OBJECT)
 def pg_statistic_ext(ctx: VirtualContext, found: NamedObject) -> Iterator[Record]:
     """One row for each extended statistics object."""
     if isinstance(found, ExtendedStatistics):

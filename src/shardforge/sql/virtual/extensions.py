@@ -98,16 +98,16 @@ def pg_init_privs(ctx: VirtualContext) -> Iterator[Record]:
     """The initial privileges set by database creation or an extension script. pg_dump writes only later changes."""
     catalog = ctx.snapshot
     schemas = filter(None, map(catalog.schema_by_name, OPEN_SCHEMAS))
-    first = {(schema.id, 0): grants_of(replace(schema, acl=None)) for schema in schemas}
-    lists = first | {(one.oid, one.column): one.acl for found in catalog.extensions for one in found.privileges}
+    initial = {(schema.id, 0): grants_of(replace(schema, acl=None)) for schema in schemas}
+    lists = initial | {(one.oid, one.column): one.acl for found in catalog.extensions for one in found.privileges}
     objects = objects_by_oid(catalog, (oid for oid, _ in lists))
     for (oid, column), acl in lists.items():
         # Omit dropped roles, which a dump could not reference.
-        living = tuple(one for one in acl if all(map(catalog.role_by_id, {one.grantee, one.grantor} - {0})))
+        valid_grants = tuple(one for one in acl if all(map(catalog.role_by_id, {one.grantee, one.grantor} - {0})))
         yield {
             "objoid": oid,
             "classoid": CATALOGS[type(objects[oid])],
             "objsubid": column,
-            "privtype": "i" if (oid, column) in first else "e",
-            "initprivs": list_text(catalog, living),
+            "privtype": "i" if (oid, column) in initial else "e",
+            "initprivs": list_text(catalog, valid_grants),
         }

@@ -13,9 +13,9 @@ class FewRelations(CatalogSnapshot):
 
     __slots__ = ("_listed",)
 
-    def __init__(self, whole: CatalogSnapshot, oids: Iterable[int]) -> None:
+    def __init__(self, snapshot: CatalogSnapshot, oids: Iterable[int]) -> None:
         for name in CatalogSnapshot.__slots__:
-            setattr(self, name, getattr(whole, name))
+            setattr(self, name, getattr(snapshot, name))
         known = self._relations
         self._listed = [known[oid] for oid in sorted(oids) if oid in known]
 

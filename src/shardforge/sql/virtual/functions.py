@@ -16,7 +16,7 @@ from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.catalog.system_domains import INFORMATION_SCHEMA
 from shardforge.sql.stored.routines import standard_body
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.row_cache import Divided
 
@@ -83,7 +83,7 @@ def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
     }
 
 
-@kept_rows_of("pg_proc")
+@cached_rows_of("pg_proc")
 def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
     """All of PostgreSQL's functions. One that is not implemented here raises an error when it is called."""
     yield from _procs()
@@ -97,7 +97,7 @@ def pg_proc(ctx: VirtualContext) -> Iterator[Record]:
             yield {**record, "pronamespace": extension.schema_id, "proowner": extension.owner, "proacl": acl}
 
 
-@kept_rows_of_each("pg_proc", Divided.BY_ROUTINE)
+@cached_rows_of_each("pg_proc", Divided.BY_ROUTINE)
 def user_procs(ctx: VirtualContext, known: Known) -> Iterator[Record]:
     """The row of a user-defined routine."""
     languages = {name: oid for oid, name, *_ in LANGUAGES}
@@ -125,7 +125,7 @@ def user_procs(ctx: VirtualContext, known: Known) -> Iterator[Record]:
         }
 
 
-def _is_listed(ctx: VirtualContext, oid: int) -> bool:
+def _exists_in_database(ctx: VirtualContext, oid: int) -> bool:
     """Whether the database has the object's extension, or reports a version of PostgreSQL that has the object."""
     if pgdata.extension_of(oid):
         return ctx.snapshot.extensions.owner_of(oid) is not None
@@ -135,8 +135,8 @@ def _is_listed(ctx: VirtualContext, oid: int) -> bool:
 @rows_of("pg_aggregate")
 def pg_aggregate(ctx: VirtualContext) -> Iterator[Record]:
     """Aggregates."""
-    for a in (*pgdata.aggregates().values(), *_own_aggregates(ctx)):
-        if not _is_listed(ctx, a.aggfnoid):
+    for a in (*pgdata.aggregates().values(), *_user_aggregates(ctx)):
+        if not _exists_in_database(ctx, a.aggfnoid):
             continue
         yield {
             **a._asdict(),
@@ -155,7 +155,7 @@ def pg_aggregate(ctx: VirtualContext) -> Iterator[Record]:
         }
 
 
-def _own_aggregates(ctx: VirtualContext) -> Iterator[pgdata.AggregateRow]:
+def _user_aggregates(ctx: VirtualContext) -> Iterator[pgdata.AggregateRow]:
     for routine, _ in ctx.snapshot.routines:
         own = routine.aggregate
         if own is not None:
@@ -176,11 +176,11 @@ def pg_operator(ctx: VirtualContext) -> Iterator[Record]:
         yield {**o._asdict(), "oprnamespace": schema, "oprowner": owner, "oprrest": restrict, "oprjoin": join}
 
 
-@kept_rows_of("pg_cast")
+@cached_rows_of("pg_cast")
 def pg_cast(ctx: VirtualContext) -> Iterator[Record]:
     """Casts. The rows are cached, because pg_dump searches them once for each function."""
     for c in pgdata.casts().values():
-        if not _is_listed(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
+        if not _exists_in_database(ctx, c.oid) or (c.castsource, c.casttarget) in ctx.snapshot.routines.casts:
             continue
         yield c._asdict()
     for function, cast in ctx.snapshot.routines.casts.values():

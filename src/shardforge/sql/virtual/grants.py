@@ -29,7 +29,7 @@ from shardforge.sql.virtual.audience import (
     AUDIENCE,
     Audience,
 )
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of, rows_of
 from shardforge.sql.virtual.dump_guard import check_dump_of_database
 from shardforge.sql.virtual.information_objects import (
     Listed,
@@ -87,7 +87,7 @@ def _both_views(kind: str, register: Callable[[str], Callable[[_Make], object]])
 
 
 _fresh = partial(rows_of, schema=INFORMATION)
-_kept = partial(kept_rows_of, schema=INFORMATION)
+_kept = partial(cached_rows_of, schema=INFORMATION)
 
 
 def _relations(ctx: VirtualContext, rights: str) -> Iterator[tuple[Listed, list[Record]]]:
@@ -113,23 +113,23 @@ def table_privileges(ctx: VirtualContext) -> Iterator[Record]:
 @_both_views("column", _fresh)
 def column_privileges(ctx: VirtualContext) -> Iterator[Record]:
     """Column privileges, including those granted on the whole table."""
-    for relation, whole in _relations(ctx, COLUMN_RIGHTS):
+    for relation, table_grants in _relations(ctx, COLUMN_RIGHTS):
         table = name_of(ctx, "table", relation)
         for column in columns_of(relation):
             own = _granted(ctx, relation.column_acls.get(column.id, ()), relation.owner) if is_listed(relation) else ()
-            for record in (*whole, *(one for one in own if one not in whole)):
+            for record in (*table_grants, *(one for one in own if one not in table_grants)):
                 yield {**table, **record, "column_name": column.name}
 
 
 @_both_views("routine", _fresh)
 def routine_privileges(ctx: VirtualContext) -> Iterator[Record]:
     """EXECUTE on functions and procedures."""
-    for schema, row, own in procs(ctx):
-        if secured := own or extension_function(ctx.snapshot.extensions, row.oid):
+    for schema, row, routine in procs(ctx):
+        if secured := routine or extension_function(ctx.snapshot.extensions, row.oid):
             records = _granted(ctx, grants_of(secured), secured.owner)
         else:
-            few = callers(ctx, row, None)
-            roles = (0, SUPERUSER) if few is None else few.roles
+            audience = callers(ctx, row, None)
+            roles = (0, SUPERUSER) if audience is None else audience.roles
             records = _granted(ctx, [Grant(role, "X", SUPERUSER) for role in roles], SUPERUSER)
         names = routine_names(ctx, schema, row.proname, row.oid)
         yield from (names | record for record in records)

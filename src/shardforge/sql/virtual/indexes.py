@@ -9,12 +9,12 @@ from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.indexes import Index, IndexColumn
-from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS, class_of
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, EXTENSION_METHODS, class_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 from shardforge.sql.virtual.types import function_named
 
@@ -36,7 +36,7 @@ def vector(values: list[int]) -> Array:
     return Array(tuple(values), (len(values),), (0,))
 
 
-@kept_rows_of("pg_index", by_relation=True)
+@cached_rows_of("pg_index", by_relation=True)
 def pg_index(ctx: VirtualContext) -> Iterator[Record]:
     """Every index, with its columns and options."""
     for table in ctx.snapshot.tables():
@@ -48,7 +48,7 @@ def is_valid(snapshot: CatalogSnapshot, table: Table, index: Index) -> bool:
     """Whether the index is complete. On a partitioned table, every partition must have a valid attached index."""
     parts = [part for part in map(snapshot.table_by_id, table.partitions) if part is not None]
     return index.state == "public" and all(
-        any(own.parent == index.id and is_valid(snapshot, part, own) for own in part.indexes) for part in parts
+        any(child.parent == index.id and is_valid(snapshot, part, child) for child in part.indexes) for part in parts
     )
 
 
@@ -90,7 +90,7 @@ def _index(table: Table, index: Index) -> Record:
 @rows_of("pg_am")
 def pg_am(ctx: VirtualContext) -> Iterator[Record]:
     """PostgreSQL's access methods. CREATE INDEX determines which of them are supported."""
-    names = [name for name, source in OF_EXTENSIONS.items() if ctx.snapshot.extensions.named(source) is not None]
-    own = [(ACCESS_METHODS[name], name, function_named(_HANDLERS[name]), "i") for name in names]
-    for oid, name, handler, kind in (*METHODS, *own):
+    names = [name for name, source in EXTENSION_METHODS.items() if ctx.snapshot.extensions.named(source) is not None]
+    extension_methods = [(ACCESS_METHODS[name], name, function_named(_HANDLERS[name]), "i") for name in names]
+    for oid, name, handler, kind in (*METHODS, *extension_methods):
         yield {"oid": oid, "amname": name, "amhandler": handler, "amtype": kind}

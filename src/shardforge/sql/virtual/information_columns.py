@@ -51,7 +51,7 @@ def columns(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
         record: Record = {
             **table,
             "column_name": column.name,
-            **_facts(ctx, column),
+            **_common_columns(ctx, column),
             "is_self_referencing": "NO",
             "is_identity": yes_no(column.identity),
             "identity_cycle": "NO",
@@ -74,7 +74,7 @@ def attributes(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
     """The attributes of a composite type. A domain attribute shows the domain's name and its base type's sizes."""
     for column in fields_of(found) if isinstance(found, CompositeType) else ():
         yield {
-            **_facts(ctx, column),
+            **_common_columns(ctx, column),
             **type_names(ctx, column.domain or column.type_oid, "attribute_udt"),
             **name_of(ctx, "udt", found),
             "attribute_name": column.name,
@@ -83,7 +83,7 @@ def attributes(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
         }
 
 
-def _facts(ctx: VirtualContext, column: Column) -> Record:
+def _common_columns(ctx: VirtualContext, column: Column) -> Record:
     return {
         "ordinal_position": column.id,
         "dtd_identifier": str(column.id),

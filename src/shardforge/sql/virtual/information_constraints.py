@@ -28,7 +28,7 @@ from shardforge.sql.virtual.audience import (
     owners,
     users,
 )
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of
 from shardforge.sql.virtual.constraints import referenced_index
 from shardforge.sql.virtual.information_objects import (
     Listed,
@@ -56,7 +56,7 @@ def _not_null(ctx: VirtualContext, table: Table) -> Iterator[tuple[str, Column]]
             yield names.get(column.id, f"{table.schema_id}_{table.id}_{column.id}_not_null"), column
 
 
-@kept_rows_of("table_constraints", INFORMATION, by_relation=True)
+@cached_rows_of("table_constraints", INFORMATION, by_relation=True)
 def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """Every constraint of every table."""
     for table in ctx.snapshot.tables():
@@ -99,7 +99,7 @@ def table_constraints(ctx: VirtualContext) -> Iterator[Record]:
             yield {**common, "constraint_name": name, "constraint_type": "CHECK"}
 
 
-@kept_rows_of("key_column_usage", INFORMATION, by_relation=True)
+@cached_rows_of("key_column_usage", INFORMATION, by_relation=True)
 def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """Columns of primary keys, unique constraints and foreign keys, in order."""
     for table in ctx.snapshot.tables():
@@ -131,7 +131,7 @@ def key_column_usage(ctx: VirtualContext) -> Iterator[Record]:
                 }
 
 
-@kept_rows_of("referential_constraints", INFORMATION, by_relation=True)
+@cached_rows_of("referential_constraints", INFORMATION, by_relation=True)
 def referential_constraints(ctx: VirtualContext) -> Iterator[Record]:
     """Foreign keys."""
     for table in ctx.snapshot.tables():
@@ -191,7 +191,7 @@ def _usages(ctx: VirtualContext) -> Iterator[tuple[Table, str, Table, tuple[int,
                 yield table, key.name, target, key.target_columns
 
 
-@kept_rows_of("constraint_column_usage", INFORMATION, by_relation=True)
+@cached_rows_of("constraint_column_usage", INFORMATION, by_relation=True)
 def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The columns that constraints use."""
     not_nulls = [
@@ -211,7 +211,7 @@ def constraint_column_usage(ctx: VirtualContext) -> Iterator[Record]:
             }
 
 
-@kept_rows_of("constraint_table_usage", INFORMATION, by_relation=True)
+@cached_rows_of("constraint_table_usage", INFORMATION, by_relation=True)
 def constraint_table_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The tables that keys and foreign keys use."""
     for owner, name, table, _ in _usages(ctx):

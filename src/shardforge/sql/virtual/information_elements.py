@@ -19,7 +19,7 @@ from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known, row_of
 from shardforge.sql.virtual.audience import AUDIENCE, Audience, holders, users
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, kept_rows_of_each
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of, cached_rows_of_each
 from shardforge.sql.virtual.information_objects import (
     Listed,
     columns_of,
@@ -110,8 +110,8 @@ def _rows(show: _Show, find: Callable[..., Iterable[_Typed]], ctx: VirtualContex
 def _register(view: str, show: _Show) -> None:
     of_relations(view)(partial(_rows, show, _in_relation))
     of_types(view)(partial(_rows, show, _in_type))
-    kept_rows_of(view, INFORMATION)(partial(_rows, show, _in_built_in_procs))
-    kept_rows_of_each(view, Divided.BY_ROUTINE, INFORMATION)(partial(_rows, show, _in_routine))
+    cached_rows_of(view, INFORMATION)(partial(_rows, show, _in_built_in_procs))
+    cached_rows_of_each(view, Divided.BY_ROUTINE, INFORMATION)(partial(_rows, show, _in_routine))
 
 
 _register("data_type_privileges", _identifier)

@@ -9,7 +9,7 @@ from shardforge.sql.catalog.descriptors import Column, Sequence, Table, UserType
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
-from shardforge.sql.virtual.base import INFORMATION, MakeOfOne, Record, kept_rows_of, kept_rows_of_each
+from shardforge.sql.virtual.base import INFORMATION, MakeOfOne, Record, cached_rows_of, cached_rows_of_each
 from shardforge.sql.virtual.listings import schema_name
 from shardforge.sql.virtual.row_cache import Divided
 
@@ -52,11 +52,11 @@ def of_relations(view: str) -> Callable[[MakeOfOne], MakeOfOne]:
     """Register a function that generates the cached rows for each table or view, system or user-defined."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
-        @kept_rows_of(view, INFORMATION)
+        @cached_rows_of(view, INFORMATION)
         def built_in(ctx: VirtualContext) -> Iterator[Record]:
             return (record for table in ctx.snapshot.virtual.values() for record in make(ctx, table))
 
-        @kept_rows_of(view, INFORMATION, by_relation=True)
+        @cached_rows_of(view, INFORMATION, by_relation=True)
         def stored(ctx: VirtualContext) -> Iterator[Record]:
             return (record for one in ctx.snapshot.relations() if is_listed(one) for record in make(ctx, one))
 
@@ -69,10 +69,10 @@ def of_types(view: str) -> Callable[[MakeOfOne], MakeOfOne]:
     """Register a function that generates the cached rows for each user-defined type and information_schema domain."""
 
     def register(make: MakeOfOne) -> MakeOfOne:
-        @kept_rows_of(view, INFORMATION)
+        @cached_rows_of(view, INFORMATION)
         def built_in(ctx: VirtualContext) -> Iterator[Record]:
             return (record for domain in INFORMATION_DOMAINS for record in make(ctx, domain))
 
-        return kept_rows_of_each(view, Divided.BY_TYPE, INFORMATION)(make)
+        return cached_rows_of_each(view, Divided.BY_TYPE, INFORMATION)(make)
 
     return register

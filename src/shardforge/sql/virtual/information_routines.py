@@ -71,9 +71,9 @@ def _wanted_routines(ctx: VirtualContext) -> Iterator[Routine]:
     return (routine for schema in wanted_schemas(ctx) for routine in ctx.snapshot.routines.of_schema(schema.id))
 
 
-def callers(ctx: VirtualContext, row: pgdata.ProcRow, own: Routine | None) -> Audience | None:
+def callers(ctx: VirtualContext, row: pgdata.ProcRow, routine: Routine | None) -> Audience | None:
     """Return the roles that may see a routine's rows, which are those that own or may call it. None means all roles."""
-    if secured := own or extension_function(ctx.snapshot.extensions, row.oid):
+    if secured := routine or extension_function(ctx.snapshot.extensions, row.oid):
         return holders(secured, "X")
     if may_call(row.proname, ()):
         return None
@@ -89,8 +89,8 @@ def routine_names(ctx: VirtualContext, schema: str, name: str, oid: int) -> Reco
 def routines(ctx: VirtualContext) -> Iterator[Record]:
     """Functions, procedures and aggregates."""
     result_of = cache(partial(type_names, ctx, prefix="type_udt"))
-    for schema, row, own in procs(ctx):
-        source = "" if own is not None and own.standard_body else row.prosrc
+    for schema, row, routine in procs(ctx):
+        source = "" if routine is not None and routine.standard_body else row.prosrc
         procedure = row.prokind == "p"
         yield {
             **routine_names(ctx, schema, row.proname, row.oid),
@@ -98,7 +98,7 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
             "routine_type": _KINDS.get(row.prokind),
             "dtd_identifier": None if procedure else "0",
             "routine_body": "SQL" if row.prolang == "sql" else "EXTERNAL",
-            "routine_definition": source if acts_as(ctx, own.owner if own else SUPERUSER) else None,
+            "routine_definition": source if acts_as(ctx, routine.owner if routine else SUPERUSER) else None,
             "external_name": row.prosrc if row.prolang == "c" else None,
             "external_language": row.prolang.upper(),
             "parameter_style": "GENERAL",
@@ -107,10 +107,10 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
             "is_null_call": None if procedure else yes_no(row.proisstrict),
             "schema_level_routine": "YES",
             "max_dynamic_result_sets": 0,
-            "security_type": "DEFINER" if own is not None and own.security_definer else "INVOKER",
+            "security_type": "DEFINER" if routine is not None and routine.security_definer else "INVOKER",
             "as_locator": "NO",
             "is_udt_dependent": "NO",
-            AUDIENCE: callers(ctx, row, own),
+            AUDIENCE: callers(ctx, row, routine),
         }
 
 
@@ -118,26 +118,26 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
 def parameters(ctx: VirtualContext) -> Iterator[Record]:
     """The parameters of every routine, and the columns of RETURNS TABLE."""
     type_of = cache(partial(type_names, ctx))
-    visible = partial(expression_text, reader_of(ctx), style=Style(lines=False))
-    for schema, row, own in procs(ctx):
+    print_default = partial(expression_text, reader_of(ctx), style=Style(lines=False))
+    for schema, row, routine in procs(ctx):
         specific = named(ctx, "specific", schema, specific_name(row.proname, row.oid))
-        specific[AUDIENCE] = callers(ctx, row, own)
+        specific[AUDIENCE] = callers(ctx, row, routine)
         types = row.proallargtypes or row.proargtypes
         modes = row.proargmodes or ("i",) * len(types)
-        inputs = [place for place, mode in enumerate(modes) if mode in INPUT_MODES]
-        shown = row.defaults if acts_as(ctx, own.owner if own else SUPERUSER) else ()
-        defaults = dict(zip(reversed(inputs), reversed(shown), strict=False))
-        for place, (type_oid, mode) in enumerate(zip(types, modes, strict=True)):
+        inputs = [position for position, mode in enumerate(modes) if mode in INPUT_MODES]
+        default_texts = row.defaults if acts_as(ctx, routine.owner if routine else SUPERUSER) else ()
+        defaults = dict(zip(reversed(inputs), reversed(default_texts), strict=False))
+        for position, (type_oid, mode) in enumerate(zip(types, modes, strict=True)):
             yield {
                 **specific,
                 **type_of(type_oid),
-                "ordinal_position": place + 1,
+                "ordinal_position": position + 1,
                 "parameter_mode": _MODES[mode],
                 "is_result": "NO",
                 "as_locator": "NO",
-                "parameter_name": (row.proargnames[place] or None) if row.proargnames else None,
-                "dtd_identifier": str(place + 1),
-                "parameter_default": visible(defaults[place]) if place in defaults else None,
+                "parameter_name": (row.proargnames[position] or None) if row.proargnames else None,
+                "dtd_identifier": str(position + 1),
+                "parameter_default": print_default(defaults[position]) if position in defaults else None,
             }
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of, rows_of
 from shardforge.sql.virtual.built_in import rows_in_file
 from shardforge.sql.virtual.information_objects import name_of
 from shardforge.sql.virtual.types import listed_collations
@@ -18,8 +18,8 @@ from shardforge.sql.virtual.types import listed_collations
 _ENCODING: Final = "UTF8"
 
 
-@kept_rows_of("collations", INFORMATION)
-@kept_rows_of("collation_character_set_applicability", INFORMATION)
+@cached_rows_of("collations", INFORMATION)
+@cached_rows_of("collation_character_set_applicability", INFORMATION)
 def collations(ctx: VirtualContext) -> Iterator[Record]:
     """Collations. All databases use the same encoding, so every collation applies."""
     for found in listed_collations(ctx):
@@ -30,8 +30,8 @@ def collations(ctx: VirtualContext) -> Iterator[Record]:
 def character_sets(ctx: VirtualContext) -> Iterator[Record]:
     """The encoding, and the collation with the longest name among those that have the database's locales."""
     database = ctx.snapshot.database
-    alike = [one for one in listed_collations(ctx) if (one.locale, one.ctype) == (database.collate, database.ctype)]
-    default = min(alike, key=lambda one: (-len(one.name), one.name), default=None)
+    matching = [one for one in listed_collations(ctx) if (one.locale, one.ctype) == (database.collate, database.ctype)]
+    default = min(matching, key=lambda one: (-len(one.name), one.name), default=None)
     yield {
         "character_set_name": _ENCODING,
         "character_repertoire": "UCS",

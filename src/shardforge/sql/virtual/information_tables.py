@@ -44,12 +44,12 @@ def catalog_name(ctx: VirtualContext) -> Iterator[Record]:
 def schemata(ctx: VirtualContext) -> Iterator[Record]:
     """Schemas."""
     for schema in wanted_schemas(ctx):
-        is_own = schema.temporary_session and schema.name in ctx.search_path
+        is_own_temp = schema.temporary_session and schema.name in ctx.search_path
         yield {
             "catalog_name": ctx.snapshot.database.name,
             "schema_name": schema.name,
             "schema_owner": owner_name(ctx, schema.owner),
-            AUDIENCE: None if is_own else holders(schema, "UC"),
+            AUDIENCE: None if is_own_temp else holders(schema, "UC"),
         }
 
 
@@ -57,14 +57,14 @@ def schemata(ctx: VirtualContext) -> Iterator[Record]:
 def tables(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
     """Tables and views."""
     if isinstance(relation, VirtualTable):
-        is_table, is_temporary, takes_rows = relation.kind == "r", False, False
+        is_table, is_temporary, is_insertable = relation.kind == "r", False, False
     else:
         is_table, is_temporary = isinstance(relation, Table), bool(relation.temporary_session)
-        takes_rows = "i" in writable_events(ctx.snapshot, relation)
+        is_insertable = "i" in writable_events(ctx.snapshot, relation)
     yield {
         **name_of(ctx, "table", relation),
         "table_type": "LOCAL TEMPORARY" if is_temporary else "BASE TABLE" if is_table else "VIEW",
-        "is_insertable_into": yes_no(takes_rows),
+        "is_insertable_into": yes_no(is_insertable),
         **_type_of_table(ctx, relation),
         AUDIENCE: users(ctx, relation, ANY_RIGHT),
     }

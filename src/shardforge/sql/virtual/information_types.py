@@ -25,12 +25,12 @@ _TIMES: Final = frozenset({oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIM
 
 def type_names(ctx: VirtualContext, oid: int, prefix: str = "udt") -> Record:
     """`data_type`, and the catalog, schema and name of a type in the columns that begin with `prefix`."""
-    schema, name, is_array = _located(ctx, oid)
+    schema, name, is_array = _qualified_type(ctx, oid)
     plain = format_type(oid, None) if schema == "pg_catalog" else "USER-DEFINED"
     return {"data_type": "ARRAY" if is_array else plain, **named(ctx, prefix, schema, name)}
 
 
-def _located(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
+def _qualified_type(ctx: VirtualContext, oid: int) -> tuple[str, str, bool]:
     """(schema, name, whether it is an array) of any type."""
     snapshot = ctx.snapshot
     own = snapshot.type_by_id(oid)

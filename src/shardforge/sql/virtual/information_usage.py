@@ -13,7 +13,7 @@ from shardforge.sql.catalog.descriptors import SUPERUSER, Domain, Table, UserTyp
 from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.virtual.audience import AUDIENCE, Audience, owners
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of
 from shardforge.sql.virtual.information_objects import (
     Listed,
     columns_of,
@@ -28,7 +28,7 @@ from shardforge.sql.virtual.information_types import type_names
 from shardforge.sql.virtual.listings import schema_name
 
 
-@kept_rows_of("view_table_usage", INFORMATION, by_relation=True)
+@cached_rows_of("view_table_usage", INFORMATION, by_relation=True)
 def view_table_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The relations that each view uses."""
     for view in ctx.snapshot.views():
@@ -37,7 +37,7 @@ def view_table_usage(ctx: VirtualContext) -> Iterator[Record]:
                 yield _used_by(ctx, view, used)
 
 
-@kept_rows_of("view_column_usage", INFORMATION, by_relation=True)
+@cached_rows_of("view_column_usage", INFORMATION, by_relation=True)
 def view_column_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The columns that each view uses."""
     for view in ctx.snapshot.views():
@@ -60,7 +60,7 @@ def _calls(ctx: VirtualContext, caller: Record, oids: Iterable[int]) -> Iterator
         yield {**caller, **called, AUDIENCE: owners(routine)}
 
 
-@kept_rows_of("view_routine_usage", INFORMATION, by_relation=True)
+@cached_rows_of("view_routine_usage", INFORMATION, by_relation=True)
 def view_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The user-defined functions that each view calls."""
     for view in ctx.snapshot.views():
@@ -82,8 +82,8 @@ def _used_type(ctx: VirtualContext, oid: int) -> Record:
     domain = ctx.snapshot.domain_by_id(oid)
     if domain is not None and domain.id == oid:
         oid = domain.parent or domain.type_oid
-    own = ctx.snapshot.type_by_id(oid) or ctx.snapshot.parts.row_types.get(oid)
-    return {**type_names(ctx, oid), AUDIENCE: Audience((SUPERUSER,)) if own is None else owners(own)}
+    user_type = ctx.snapshot.type_by_id(oid) or ctx.snapshot.parts.row_types.get(oid)
+    return {**type_names(ctx, oid), AUDIENCE: Audience((SUPERUSER,)) if user_type is None else owners(user_type)}
 
 
 @of_relations("column_udt_usage")

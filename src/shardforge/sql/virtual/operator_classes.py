@@ -10,12 +10,12 @@ from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, Ope
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, rows_of
 from shardforge.sql.virtual.built_in import rows_in_file
 from shardforge.sql.virtual.row_cache import Divided
 
 
-@kept_rows_of("pg_opclass")
+@cached_rows_of("pg_opclass")
 def pg_opclass(ctx: VirtualContext) -> Iterator[Record]:
     """The built-in operator classes."""
     for row in pgdata.opclasses():
@@ -26,7 +26,7 @@ def pg_opclass(ctx: VirtualContext) -> Iterator[Record]:
             yield row._asdict()
 
 
-@kept_rows_of_each("pg_opclass", Divided.BY_NAMED_OBJECT)
+@cached_rows_of_each("pg_opclass", Divided.BY_NAMED_OBJECT)
 def own_opclass(ctx: VirtualContext, found: NamedObject) -> Iterator[Record]:
     """A user-defined operator class."""
     if isinstance(found, OperatorClass):
@@ -47,8 +47,8 @@ def own_opclass(ctx: VirtualContext, found: NamedObject) -> Iterator[Record]:
 def pg_opfamily(ctx: VirtualContext) -> Iterator[Record]:
     """Operator families."""
     yield from families(ctx.snapshot)
-    for own in ctx.snapshot.objects.of_kind(OperatorFamily):
-        yield _family(own.id, ACCESS_METHODS[own.method], own.name, own.schema_id, own.owner)
+    for family in ctx.snapshot.objects.of_kind(OperatorFamily):
+        yield _family(family.id, ACCESS_METHODS[family.method], family.name, family.schema_id, family.owner)
 
 
 def families(snapshot: CatalogSnapshot) -> Iterator[Record]:

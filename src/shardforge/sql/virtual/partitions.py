@@ -12,7 +12,7 @@ from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import HASH, PartitionColumn
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import collation_below
-from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 
 
@@ -50,14 +50,14 @@ def _default(ctx: VirtualContext, table: Table) -> int:
     return next((part.id for part in found if part is not None and part.bound and part.bound.default), 0)
 
 
-@kept_rows_of("pg_inherits", by_relation=True)
+@cached_rows_of("pg_inherits", by_relation=True)
 def pg_inherits(ctx: VirtualContext) -> Iterator[Record]:
     """The parent of each partition and partition index, and the parents of each inheritance child."""
     for table in ctx.snapshot.tables():
         pairs = [(index.id, index.parent) for index in table.indexes if index.parent]
         if table.bound is not None:
             pairs.insert(0, (table.id, table.bound.parent))
-        for part, whole in pairs:
-            yield {"inhrelid": part, "inhparent": whole, "inhseqno": 1, "inhdetachpending": False}
+        for child_oid, parent_oid in pairs:
+            yield {"inhrelid": child_oid, "inhparent": parent_oid, "inhseqno": 1, "inhdetachpending": False}
         for number, parent in enumerate(() if table.inheritance is None else table.inheritance.parents, start=1):
             yield {"inhrelid": table.id, "inhparent": parent, "inhseqno": number, "inhdetachpending": False}

@@ -1,8 +1,8 @@
 """Records the catalog reads of a row generator, so that its rows stay cached until one of the results changes.
 
 `row_cache` runs the generator of a system catalog table against a `RecordingSnapshot`, and stores the recorded reads
-with the rows. Before it reuses the rows for another snapshot, `still_hold` repeats the reads there and compares the
-results.
+with the rows. Before it reuses the rows for another snapshot, `reads_unchanged` repeats the reads there and compares
+the results.
 
 Reads are recorded where the snapshot's methods access its attributes, per key if the attribute is a map. A generator
 therefore declares no dependencies, and cannot forget one.
@@ -36,11 +36,11 @@ type Reads = dict[tuple[str, Any], object]
 """The result of each read, by (dotted attribute path, key). None means that the entry did not exist."""
 
 
-def still_hold(reads: Reads, snapshot: CatalogSnapshot) -> bool:
+def reads_unchanged(reads: Reads, snapshot: CatalogSnapshot) -> bool:
     """Whether the reads give the same results in a snapshot. Descriptors are immutable, so this compares identity."""
-    for (path, key), answer in reads.items():
+    for (path, key), result in reads.items():
         source = attrgetter(path)(snapshot)
-        if (source if key is WHOLE else source.get(key)) is not answer:
+        if (source if key is WHOLE else source.get(key)) is not result:
             return False
     return True
 

@@ -39,7 +39,7 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import find_type, input_function, is_row_type, output_function
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, cached_rows_of, cached_rows_of_each, rows_of
 from shardforge.sql.virtual.row_cache import Divided, Printed
 
 CLASS: Final = 1259
@@ -159,13 +159,13 @@ def persistence(relation: Any) -> str:
     return "t" if relation.temporary_session else "p" if isinstance(relation, View) or not relation.unlogged else "u"
 
 
-@kept_rows_of("pg_class")
+@cached_rows_of("pg_class")
 def pg_class(ctx: VirtualContext) -> Iterator[Record]:
     """The rows of the system catalogs themselves."""
     yield from _system_classes(ctx.snapshot.database.postgresql_version)
 
 
-@kept_rows_of_each("pg_class", Divided.BY_TYPE)
+@cached_rows_of_each("pg_class", Divided.BY_TYPE)
 def composite_classes(ctx: VirtualContext, composite: UserType) -> Iterator[Record]:
     """The row of a composite type."""
     if isinstance(composite, CompositeType):
@@ -182,7 +182,7 @@ def composite_classes(ctx: VirtualContext, composite: UserType) -> Iterator[Reco
         )
 
 
-@kept_rows_of("pg_class", by_relation=True)
+@cached_rows_of("pg_class", by_relation=True)
 def relation_classes(ctx: VirtualContext) -> Iterator[Record]:
     """Tables, indexes, sequences and views."""
     for relation in ctx.snapshot.relations():
@@ -262,7 +262,7 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
         relkind="I" if table.partitioning else "i",
         relfilenode=0 if table.partitioning else index.number if index.number >= FIRST_USER_OID else index.id,
         relispartition=bool(index.parent),
-        relhassubclass=any(below.parent == index.id for part in parts if part for below in part.indexes),
+        relhassubclass=any(child.parent == index.id for part in parts if part for child in part.indexes),
         relpersistence=persistence(table),
         relnatts=len(index.columns) + len(index.include),
         reltuples=rows if entries is None else float(round(rows * entries.share)),
@@ -273,8 +273,8 @@ def _index_class(snapshot: CatalogSnapshot, table: Table, index: Index) -> Recor
 def _attribute(relation_oid: int, number: int, name: str, type_oid: int, **fields: Any) -> Record:
     known = find_type(type_oid)
     alignment = "d" if type_oid and (known is None or is_row_type(known.element or type_oid)) else "i"
-    usual = (4, True, "i", "p", 0) if known and known.kind == "e" else (-1, False, alignment, "x", 0)
-    length, by_value, align, storage, collation = _type_facts().get(type_oid, usual)
+    default_facts = (4, True, "i", "p", 0) if known and known.kind == "e" else (-1, False, alignment, "x", 0)
+    length, by_value, align, storage, collation = _type_facts().get(type_oid, default_facts)
     return {
         "attrelid": relation_oid,
         "attname": name,
@@ -375,20 +375,20 @@ _SYSTEM_COLUMNS: Final = (
 )
 
 
-@kept_rows_of("pg_attribute")
+@cached_rows_of("pg_attribute")
 def pg_attribute(ctx: VirtualContext) -> Iterator[Record]:
     """The columns of the system catalogs themselves."""
     yield from _system_attributes(ctx.snapshot.database.postgresql_version)
 
 
-@kept_rows_of_each("pg_attribute", Divided.BY_TYPE)
+@cached_rows_of_each("pg_attribute", Divided.BY_TYPE)
 def composite_attributes(ctx: VirtualContext, composite: UserType) -> Iterator[Record]:
     """The attributes of a composite type."""
     if isinstance(composite, CompositeType):
         yield from (_column(ctx.snapshot, composite, column) for column in composite.columns)
 
 
-@kept_rows_of("pg_attribute", by_relation=True)
+@cached_rows_of("pg_attribute", by_relation=True)
 def relation_attributes(ctx: VirtualContext) -> Iterator[Record]:
     """The columns of every relation, and the system columns (negative attnum) of tables."""
     for relation in ctx.snapshot.relations():
@@ -419,7 +419,7 @@ def _index_attributes(snapshot: CatalogSnapshot, table: Table, index: Index) -> 
         yield _attribute(index.id, number, column.name, column.type_oid, atttypmod=column.typmod)
 
 
-@kept_rows_of("pg_attrdef", by_relation=True)
+@cached_rows_of("pg_attrdef", by_relation=True)
 def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
     """Defaults and generation expressions; adbin is the stored text, which pg_get_expr reads."""
     relations: Iterable[Table | View] = chain(ctx.snapshot.tables(), ctx.snapshot.views())
@@ -435,7 +435,7 @@ def pg_attrdef(ctx: VirtualContext) -> Iterator[Record]:
                 }
 
 
-@kept_rows_of("pg_sequence", by_relation=True)
+@cached_rows_of("pg_sequence", by_relation=True)
 def pg_sequence(ctx: VirtualContext) -> Iterator[Record]:
     """Definitions of sequences."""
     for s in ctx.snapshot.sequences():
@@ -471,9 +471,9 @@ rollback.
 def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     """Bind a view's query, or take its `Meaning` from the cache."""
     snapshot = ctx.snapshot
-    known = _MEANINGS.get((snapshot.database.id, oid))
-    if known is not None and known[0] is view:
-        return known[1]
+    cached = _MEANINGS.get((snapshot.database.id, oid))
+    if cached is not None and cached[0] is view:
+        return cached[1]
     keys: set[int] = set()
     # Bind the query only to resolve names, so that row security policies and unpopulated materialized views below it
     # raise no error.
@@ -490,9 +490,9 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
         for number, output in enumerate(outputs, start=1)
     ]
     targets = f"({{QUERY :commandType 1 :targetList ({' '.join(entries)}) :override 0}})"
-    made = Meaning(targets, frozenset(keys))
-    _MEANINGS[snapshot.database.id, oid] = view, made
-    return made
+    result = Meaning(targets, frozenset(keys))
+    _MEANINGS[snapshot.database.id, oid] = view, result
+    return result
 
 
 @rows_of("pg_rewrite")

@@ -74,12 +74,12 @@ def pg_publication_tables(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_replication_slots")
 def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each slot. Positions and `safe_wal_size` are measured in microseconds."""
-    users = {one.slot: one.process_id for one in ctx.sending()}
+    pid_by_slot = {one.slot: one.process_id for one in ctx.sending()}
     databases = {database.id: database.name for database in ctx.snapshot.databases()}
     limit = ctx.live.now.replication.slot_keep_sec * 1_000_000
     for slot in ctx.slots():
-        left = limit - ctx.age_us(slot.kept)
-        if slot.name in users or not slot.temporary:
+        remaining_us = limit - ctx.age_us(slot.kept)
+        if slot.name in pid_by_slot or not slot.temporary:
             yield {
                 "slot_name": slot.name,
                 "plugin": PLUGIN,
@@ -87,12 +87,12 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
                 "datoid": slot.database,
                 "database": databases.get(slot.database),
                 "temporary": slot.temporary,
-                "active": slot.name in users,
-                "active_pid": users.get(slot.name),
+                "active": slot.name in pid_by_slot,
+                "active_pid": pid_by_slot.get(slot.name),
                 "restart_lsn": None if slot.lost else restart_position(slot),
                 "confirmed_flush_lsn": slot.confirmed,
-                "wal_status": "lost" if slot.lost else "reserved" if left > limit // 2 else "unreserved",
-                "safe_wal_size": None if slot.lost else left,
+                "wal_status": "lost" if slot.lost else "reserved" if remaining_us > limit // 2 else "unreserved",
+                "safe_wal_size": None if slot.lost else remaining_us,
                 "two_phase": False,
                 "conflicting": False,
                 "invalidation_reason": "wal_removed" if slot.lost else None,
@@ -104,36 +104,36 @@ def pg_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_replication_slots")
 def pg_stat_replication_slots(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each slot. Nothing is spilled or streamed before its commit, and the totals are not counted."""
-    never = {f"{what}_{unit}": 0 for what in ("spill", "stream") for unit in ("txns", "count", "bytes")}
-    never |= {"total_txns": 0, "total_bytes": 0}
-    return ({"slot_name": slot["slot_name"], **never} for slot in pg_replication_slots(ctx))
+    zeros = {f"{what}_{unit}": 0 for what in ("spill", "stream") for unit in ("txns", "count", "bytes")}
+    zeros |= {"total_txns": 0, "total_bytes": 0}
+    return ({"slot_name": slot["slot_name"], **zeros} for slot in pg_replication_slots(ctx))
 
 
 @rows_of("pg_stat_replication")
 def pg_stat_replication(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each session that sends changes."""
-    senders = {one.process_id: one for one in ctx.sending() if one.streams}
+    senders = {sender.process_id: sender for sender in ctx.sending() if sender.streams}
     for session in ctx.activity() if senders else ():
-        if (one := senders.get(session.pid)) is None:
+        if (sender := senders.get(session.pid)) is None:
             continue
         role = ctx.snapshot.role_named(session.user)
-        known = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user or None}
-        known["application_name"] = session.application_name
+        row = {"pid": session.pid, "usesysid": role and role.id, "usename": session.user or None}
+        row["application_name"] = session.application_name
         if session.state is None:  # the user may not see its details
-            yield known
+            yield row
             continue
-        yield known | {
+        yield row | {
             "client_addr": client_address(session.client_addr),
             "client_port": session.client_port,
             "backend_start": session.backend_start,
             "state": "streaming",
-            "sent_lsn": one.sent,
-            "write_lsn": one.written or None,
-            "flush_lsn": one.flushed or None,
-            "replay_lsn": one.applied or None,
+            "sent_lsn": sender.sent,
+            "write_lsn": sender.written or None,
+            "flush_lsn": sender.flushed or None,
+            "replay_lsn": sender.applied or None,
             "sync_priority": 0,
             "sync_state": "async",
-            "reply_time": one.heard_us - UNIX_EPOCH_TO_2000_US,
+            "reply_time": sender.heard_us - UNIX_EPOCH_TO_2000_US,
         }
 
 
@@ -189,23 +189,23 @@ def pg_subscription_rel(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_stat_subscription")
 def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each subscription, with columns that PostgreSQL lacks: `lag`, `last_error` and `missing_rows`."""
-    workers = {one.subscription: one for one in ctx.receiving()}
+    workers = {worker.subscription: worker for worker in ctx.receiving()}
     for found in subscriptions(ctx):
-        known: Record = {"subid": found.id, "subname": found.name}
+        row: Record = {"subid": found.id, "subname": found.name}
         applied = ctx.applied(found.id)
-        known["missing_rows"] = applied.updates_missing + applied.deletes_missing
-        known["last_error"] = applied.error if ctx.access is None else None  # only for superusers: it may quote a row
-        if (one := workers.get(found.id)) is None:
-            yield known
+        row["missing_rows"] = applied.updates_missing + applied.deletes_missing
+        row["last_error"] = applied.error if ctx.access is None else None  # only for superusers: it may quote a row
+        if (worker := workers.get(found.id)) is None:
+            yield row
             continue
-        behind = one.lag_us(ctx.statement_us)
-        yield known | {
+        lag_us = worker.lag_us(ctx.statement_us)
+        yield row | {
             "worker_type": "apply",
-            "pid": one.process_id,
-            "received_lsn": one.received or None,
-            "last_msg_send_time": one.sent_us or None,
-            "last_msg_receipt_time": one.received_us or None,
-            "latest_end_lsn": one.applied or None,
-            "latest_end_time": one.applied_us or None,
-            "lag": None if behind is None else Interval(0, 0, behind),
+            "pid": worker.process_id,
+            "received_lsn": worker.received or None,
+            "last_msg_send_time": worker.sent_us or None,
+            "last_msg_receipt_time": worker.received_us or None,
+            "latest_end_lsn": worker.applied or None,
+            "latest_end_time": worker.applied_us or None,
+            "lag": None if lag_us is None else Interval(0, 0, lag_us),
         }

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.relations import Rows, VirtualContext, VirtualSettin
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.few_relations import FewRelations
-from shardforge.sql.virtual.reads import WHOLE, RecordingSnapshot, still_hold
+from shardforge.sql.virtual.reads import WHOLE, RecordingSnapshot, reads_unchanged
 
 type Row = tuple[Any, ...]
 
@@ -43,10 +43,10 @@ ROWS_MAX: Final = 60_000
 """The capacity of a database's per-object cache, in rows."""
 _SCAN_SHARE: Final = 16
 """A scan of more than ROWS_MAX / _SCAN_SHARE objects caches nothing, because it would only evict useful entries."""
-_OBJECTS_A_STEP: Final = 64
-_GROUP_ROWS: Final = 3
+_OBJECTS_PER_BATCH: Final = 64
+_GROUP_OVERHEAD_ROWS: Final = 3
 """The memory overhead of a group, measured in rows."""
-SCANNED_MAX: Final = 32
+LINEAR_SCAN_MAX: Final = 32
 """A group with more rows than this is searched through an index."""
 
 
@@ -131,9 +131,9 @@ def _candidates(index_of: Callable[[int], Mapping[Any, Collection[int]]], wanted
     return set().union(*min(found, key=lambda entries: sum(map(len, entries))))
 
 
-def _passing(rows: list[Row], wanted: Sequence[Wanted]) -> list[Row]:
-    for place, values, negated in wanted:
-        rows = [row for row in each(rows) if (row[place] in values) != negated]
+def _filter_rows(rows: list[Row], wanted: Sequence[Wanted]) -> list[Row]:
+    for column, values, negated in wanted:
+        rows = [row for row in each(rows) if (row[column] in values) != negated]
     return rows
 
 
@@ -144,39 +144,39 @@ class _Group:
 
     def __init__(self, section: Section, ctx: VirtualContext, subject: Any) -> None:
         """`subject` is the group's object in a divided section, and otherwise None."""
-        noting = RecordingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
+        recording = RecordingSnapshot(ctx.snapshot, subject if section.divided is Divided.BY_RELATION else None)
         self.subject = subject
-        self.reads = noting.reads
+        self.reads = recording.reads
         self._version = ctx.snapshot.version
         """The version of the last snapshot for which the reads were valid."""
         self.rows: list[Row] = []
         self._prints = False
         self._indexes: dict[int, dict[Any, list[int]]] = {}
-        for row in section.rows(cast("VirtualContext", _Sources(noting, ctx.settings, (subject,)))):
+        for row in section.rows(cast("VirtualContext", _Sources(recording, ctx.settings, (subject,)))):
             self.rows.append(row)
             self._prints = self._prints or Printed in map(type, row)
             yield_point()
 
     def serves(self, snapshot: CatalogSnapshot) -> bool:
-        if snapshot.version != self._version and not still_hold(self.reads, snapshot):
+        if snapshot.version != self._version and not reads_unchanged(self.reads, snapshot):
             return False
         self._version = snapshot.version
         return True
 
     def find(self, ctx: VirtualContext, wanted: Sequence[Wanted]) -> Iterable[Row]:
         rows = self.rows
-        if wanted and len(rows) > SCANNED_MAX:
+        if wanted and len(rows) > LINEAR_SCAN_MAX:
             rows = [rows[number] for number in sorted(_candidates(self._index, wanted))]
-        rows = _passing(rows, wanted)
+        rows = _filter_rows(rows, wanted)
         return (printed(row, ctx) for row in rows) if self._prints else rows
 
-    def _index(self, place: int) -> dict[Any, list[int]]:
-        index = self._indexes.get(place)
+    def _index(self, column: int) -> dict[Any, list[int]]:
+        index = self._indexes.get(column)
         if index is None:
             index = {}
             for number, row in enumerate(each(self.rows)):
-                index.setdefault(row[place], []).append(number)
-            self._indexes[place] = index
+                index.setdefault(row[column], []).append(number)
+            self._indexes[column] = index
         return index
 
 
@@ -184,15 +184,15 @@ class _Groups:
     """The cached groups of one database."""
 
     def __init__(self) -> None:
-        self._whole: dict[Section, _Group] = {}
+        self._undivided: dict[Section, _Group] = {}
         """The group of each section that is not divided."""
         self._of_objects: OrderedDict[tuple[Section, int], _Group] = OrderedDict()
         self._rows = 0
 
     def whole(self, section: Section, ctx: VirtualContext) -> _Group:
-        group = self._whole.get(section)
+        group = self._undivided.get(section)
         if group is None or not group.serves(ctx.snapshot):
-            group = self._whole[section] = _Group(section, ctx, None)
+            group = self._undivided[section] = _Group(section, ctx, None)
         return group
 
     def of(self, section: Section, ctx: VirtualContext, oid: int, subject: object) -> _Group:
@@ -200,21 +200,21 @@ class _Groups:
         group = self._of_objects.get(key)
         if group is None or group.subject is not subject or not group.serves(ctx.snapshot):
             group = _Group(section, ctx, subject)
-        unbroken(self._keep, key, group)
+        unbroken(self._insert, key, group)
         return group
 
-    def _keep(self, key: tuple[Section, int], group: _Group) -> None:
+    def _insert(self, key: tuple[Section, int], group: _Group) -> None:
         """Insert a group as most recently used, and evict the least recently used groups while the cache is too large.
 
         This must not yield, or the row count would drift.
         """
         groups = self._of_objects
         if (known := groups.pop(key, None)) is not None:  # another session may have stored one meanwhile
-            self._rows -= len(known.rows) + _GROUP_ROWS
+            self._rows -= len(known.rows) + _GROUP_OVERHEAD_ROWS
         groups[key] = group
-        self._rows += len(group.rows) + _GROUP_ROWS
+        self._rows += len(group.rows) + _GROUP_OVERHEAD_ROWS
         while self._rows > ROWS_MAX:
-            self._rows -= len(groups.popitem(last=False)[1].rows) + _GROUP_ROWS
+            self._rows -= len(groups.popitem(last=False)[1].rows) + _GROUP_OVERHEAD_ROWS
 
 
 _READS: Final = -2
@@ -226,20 +226,20 @@ invalidates, and by whether the group has any rows (`_HAS_ROWS`).
 """
 
 
-def _keys_of(group: _Group, place: int) -> tuple[Any, ...]:
-    if place == _READS:
+def _keys_of(group: _Group, column: int) -> tuple[Any, ...]:
+    if column == _READS:
         return tuple(group.reads)
-    if place == _HAS_ROWS:
+    if column == _HAS_ROWS:
         return (True,) if group.rows else ()
-    return tuple({row[place] for row in group.rows})
+    return tuple({row[column] for row in group.rows})
 
 
 class _Listing:
     """An index of one snapshot's objects, by the values that their rows have in some columns."""
 
-    def __init__(self, places: Iterable[int]) -> None:
+    def __init__(self, columns: Iterable[int]) -> None:
         self.version = 0
-        self.indexes: dict[int, Members] = {place: SharedMap() for place in sorted({_READS, _HAS_ROWS, *places})}
+        self.indexes: dict[int, Members] = {column: SharedMap() for column in sorted({_READS, _HAS_ROWS, *columns})}
         self._objects: SharedMap[int, Any] = SharedMap()
         self._keys: SharedMap[int, tuple[tuple[Any, ...], ...]] = SharedMap()
         """For each object's oid, its keys in each of the indexes, so that they can be removed when it changes."""
@@ -258,15 +258,15 @@ class _Listing:
         """
         made, paths = _Listing(()), set(self._sources)
         made.version, made._objects, made._keys = snapshot.version, divided.objects(snapshot), self._keys.copy()
-        made.indexes = {place: index.copy() for place, index in self.indexes.items()}
-        nothing = ((),) * len(made.indexes)
+        made.indexes = {column: index.copy() for column, index in self.indexes.items()}
+        no_keys = ((),) * len(made.indexes)
         for oid in sorted(self._outdated(snapshot, made._objects)):
             yield_point()
-            old, new = made._keys.discard(oid) or nothing, nothing
+            old, new = made._keys.discard(oid) or no_keys, no_keys
             if (subject := made._objects.get(oid)) is not None:
                 group = group_of(oid, subject)
                 paths.update(path for path, _ in group.reads)
-                new = made._keys[oid] = tuple([_keys_of(group, place) for place in made.indexes])
+                new = made._keys[oid] = tuple([_keys_of(group, column) for column in made.indexes])
             for index, before, after in zip(made.indexes.values(), old, new, strict=True):
                 if before != after:
                     move_member(index, oid, before, after)
@@ -293,31 +293,31 @@ def _listing(
     section: Section, divided: Divided, ctx: VirtualContext, groups: _Groups, wanted: Sequence[Wanted]
 ) -> _Listing:
     """The snapshot's listing of a section, with an index for each wanted column."""
-    snapshot, places = ctx.snapshot, {one.place for one in wanted}
-    known: list[_Listing] = snapshot.derived.get(section) or [_Listing(places)]
-    if not places <= known[0].indexes.keys():
-        known = [_Listing({*places, *known[0].indexes})]
-    for listing in known:
+    snapshot, columns = ctx.snapshot, {one.place for one in wanted}
+    listings: list[_Listing] = snapshot.derived.get(section) or [_Listing(columns)]
+    if not columns <= listings[0].indexes.keys():
+        listings = [_Listing({*columns, *listings[0].indexes})]
+    for listing in listings:
         if listing.version == snapshot.version:
             return listing
-    listing = known[0].followed_by(snapshot, divided, partial(groups.of, section, ctx))
-    snapshot.derived[section] = [listing, *known][:LISTINGS_MAX]
+    listing = listings[0].followed_by(snapshot, divided, partial(groups.of, section, ctx))
+    snapshot.derived[section] = [listing, *listings][:LISTINGS_MAX]
     return listing
 
 
-def _unkept_rows(
+def _uncached_rows(
     section: Section, ctx: VirtualContext, objects: Mapping[int, Any], oids: Sequence[int], wanted: Sequence[Wanted]
 ) -> Iterator[Row]:
     """Generate the matching rows of some objects without caching. No reads are tracked, so this is cheaper."""
-    for first in range(0, len(oids), _OBJECTS_A_STEP):
-        some, rows = oids[first : first + _OBJECTS_A_STEP], []
-        subjects = [objects[oid] for oid in some if oid in objects]
-        sources = _Sources(FewRelations(ctx.snapshot, some), ctx.settings, subjects)
+    for first in range(0, len(oids), _OBJECTS_PER_BATCH):
+        batch, rows = oids[first : first + _OBJECTS_PER_BATCH], []
+        subjects = [objects[oid] for oid in batch if oid in objects]
+        sources = _Sources(FewRelations(ctx.snapshot, batch), ctx.settings, subjects)
         for row in section.rows(cast("VirtualContext", sources)):
             rows.append(row)
             yield_point()
         yield_point()
-        yield from (printed(row, ctx) if Printed in map(type, row) else row for row in _passing(rows, wanted))
+        yield from (printed(row, ctx) if Printed in map(type, row) else row for row in _filter_rows(rows, wanted))
 
 
 def find_rows(
@@ -327,7 +327,7 @@ def find_rows(
 
     If `oids` is given, the sections that are divided by relation are searched for only those relations.
     """
-    derived, most = ctx.snapshot.derived, ROWS_MAX // _SCAN_SHARE
+    derived, limit = ctx.snapshot.derived, ROWS_MAX // _SCAN_SHARE
     groups: _Groups = derived.get(_Groups) or derived.setdefault(_Groups, _Groups())
     for section in sections:
         divided = section.divided
@@ -336,15 +336,15 @@ def find_rows(
             continue
         objects = divided.objects(ctx.snapshot)
         if oids is not None and divided is Divided.BY_RELATION:
-            found = sorted(oids)
-        elif not objects or (not wanted and len(objects) > most):
-            found = list(objects)
+            candidates = sorted(oids)
+        elif not objects or (not wanted and len(objects) > limit):
+            candidates = list(objects)
         else:
-            found = _listing(section, divided, ctx, groups, wanted).find(wanted)
-        if len(found) > most:
-            yield from _unkept_rows(section, ctx, objects, found, wanted)
+            candidates = _listing(section, divided, ctx, groups, wanted).find(wanted)
+        if len(candidates) > limit:
+            yield from _uncached_rows(section, ctx, objects, candidates, wanted)
             continue
-        for oid in found:
+        for oid in candidates:
             yield_point()
             if (subject := objects.get(oid)) is not None:
                 yield from groups.of(section, ctx, oid, subject).find(ctx, wanted)

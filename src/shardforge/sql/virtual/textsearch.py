@@ -32,8 +32,8 @@ def pg_ts_config_map(ctx: VirtualContext) -> Iterator[Record]:
     """The dictionaries for each kind of token."""
     for found in objects(ctx.snapshot, SearchConfiguration):
         for mapping in found.mappings:
-            for place, dictionary in enumerate(mapping.dictionaries, 1):
-                yield {"mapcfg": found.id, "maptokentype": mapping.token, "mapseqno": place, "mapdict": dictionary}
+            for position, dictionary in enumerate(mapping.dictionaries, 1):
+                yield {"mapcfg": found.id, "maptokentype": mapping.token, "mapseqno": position, "mapdict": dictionary}
 
 
 @rows_of("pg_ts_dict")

@@ -19,7 +19,7 @@ from shardforge.sql.virtual.audience import (
     acts_as,
     users,
 )
-from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, reader_of, rows_of
+from shardforge.sql.virtual.base import INFORMATION, Record, cached_rows_of, reader_of, rows_of
 from shardforge.sql.virtual.indexes import vector
 from shardforge.sql.virtual.information_objects import (
     named,
@@ -30,7 +30,7 @@ _EVENTS = {"i": "INSERT", "d": "DELETE", "u": "UPDATE"}
 _TIMINGS = {"a": "AFTER", "b": "BEFORE", "i": "INSTEAD OF"}
 
 
-@kept_rows_of("pg_trigger", by_relation=True)
+@cached_rows_of("pg_trigger", by_relation=True)
 def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
     """Triggers. Unlike in PostgreSQL, foreign keys are not implemented by triggers, so they add no rows."""
     for table in ctx.snapshot.triggered():
@@ -61,27 +61,27 @@ def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("triggers", INFORMATION)
 def triggers(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each trigger and event."""
-    name = ctx.snapshot.database.name
+    database = ctx.snapshot.database.name
     reader = reader_of(ctx)
     for table in ctx.snapshot.triggered():
         schema = schema_name(ctx, table.schema_id)
-        alike: Counter[tuple[str, bool, str]] = Counter()
+        action_order: Counter[tuple[str, bool, str]] = Counter()
         for trigger in sorted(table.triggers, key=lambda t: t.name):
             arguments = ", ".join(map(quote_literal, trigger.arguments))
             condition = trigger.condition if acts_as(ctx, table.owner) else None
-            place = ExpressionContext(table if isinstance(table, Table) else table.as_table(), of_trigger=True)
+            context = ExpressionContext(table if isinstance(table, Table) else table.as_table(), of_trigger=True)
             for event in trigger.events:
                 if event in _EVENTS:
                     kind = (event, trigger.row, trigger.timing)
-                    alike[kind] += 1
+                    action_order[kind] += 1
                     yield {
                         **named(ctx, "trigger", schema, trigger.name),
                         "event_manipulation": _EVENTS[event],
-                        "event_object_catalog": name,
+                        "event_object_catalog": database,
                         "event_object_schema": schema,
                         "event_object_table": table.name,
-                        "action_order": alike[kind],
-                        "action_condition": None if condition is None else expression_text(reader, condition, place),
+                        "action_order": action_order[kind],
+                        "action_condition": None if condition is None else expression_text(reader, condition, context),
                         "action_statement": f"EXECUTE FUNCTION {_function(ctx, trigger)}({arguments})",
                         "action_orientation": "ROW" if trigger.row else "STATEMENT",
                         "action_timing": _TIMINGS[trigger.timing],

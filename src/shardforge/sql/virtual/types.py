@@ -21,7 +21,7 @@ from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.registry import type_by_oid
-from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.base import Record, all_tables, cached_rows_of, cached_rows_of_each, rows_of
 from shardforge.sql.virtual.row_cache import Divided, Printed
 
 _RANGES: Final = (
@@ -146,9 +146,9 @@ def _enum_type(ctx: VirtualContext, enum: Enum) -> Iterator[Record]:
 
 
 def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
-    below = _below(domain.type_oid)
+    base = _base_type_row(domain.type_oid)
     common: Record = {
-        **below,
+        **base,
         **_ownership(ctx, domain),
         "typispreferred": False,
         "typsubscript": 0,
@@ -172,7 +172,7 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
         "typdefaultbin": domain.default,
         "typdefault": None if domain.default is None else Printed(expression_text, domain.default),
     }
-    yield {**common, **_array_over(ctx, domain), "typalign": "d" if below["typalign"] == "d" else "i"}
+    yield {**common, **_array_over(ctx, domain), "typalign": "d" if base["typalign"] == "d" else "i"}
 
 
 @cache
@@ -180,7 +180,7 @@ def _types_by_oid(extension: str) -> dict[int, Record]:
     return {row["oid"]: row for row in (*_system_types(), *_extension_types(extension))}
 
 
-def _below(oid: int) -> Record:
+def _base_type_row(oid: int) -> Record:
     """The pg_type row of a domain's base type.
 
     For an enum, this is int4's row with enum's category and output function.
@@ -195,13 +195,13 @@ def _below(oid: int) -> Record:
 
 def _range_types(ctx: VirtualContext, found: RangeType) -> Iterator[Record]:
     """The range type, its multirange type, and the array types of both."""
-    below = _below(found.subtype)
+    base = _base_type_row(found.subtype)
     for oid, built_in in ((found.id, oids.INT4RANGE), (found.id + 2, multirange_of(oids.INT4RANGE))):
         name = found.name if oid == found.id else found.multirange
         common: Record = {
-            **_below(built_in),
+            **_base_type_row(built_in),
             **_ownership(ctx, found),
-            "typalign": "d" if below["typalign"] == "d" else "i",
+            "typalign": "d" if base["typalign"] == "d" else "i",
         }
         yield {**common, "oid": oid, "typname": name, "typarray": oid + 1}
         yield {**common, **_array_over(ctx, found, oid, name)}
@@ -232,7 +232,7 @@ def _array_type(oid: int, name: str, element: int) -> Record:
     }
 
 
-@kept_rows_of_each("pg_enum", Divided.BY_TYPE)
+@cached_rows_of_each("pg_enum", Divided.BY_TYPE)
 def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
     """An enum's labels in order. If their sort values collide as float4, they are numbered consecutively instead."""
     if isinstance(enum, Enum):
@@ -248,7 +248,7 @@ def pg_enum(ctx: VirtualContext, enum: UserType) -> Iterator[Record]:
             }
 
 
-@kept_rows_of("pg_type")
+@cached_rows_of("pg_type")
 def pg_type(ctx: VirtualContext) -> Iterator[Record]:
     """The types of PostgreSQL and of extensions, and the row types of the system catalogs."""
     yield from _system_types()
@@ -259,7 +259,7 @@ def pg_type(ctx: VirtualContext) -> Iterator[Record]:
             yield {**row, "typnamespace": extension.schema_id, "typowner": extension.owner}
 
 
-@kept_rows_of("pg_type", by_relation=True)
+@cached_rows_of("pg_type", by_relation=True)
 def row_types(ctx: VirtualContext) -> Iterator[Record]:
     """The row types of tables and views, each with its array type."""
     for relation in ctx.snapshot.relations():
@@ -267,14 +267,14 @@ def row_types(ctx: VirtualContext) -> Iterator[Record]:
             yield from _row_and_array(relation)
 
 
-@kept_rows_of("pg_type")
+@cached_rows_of("pg_type")
 def information_domains(ctx: VirtualContext) -> Iterator[Record]:
     """The domains of information_schema, each with its array type."""
     for domain in INFORMATION_DOMAINS:
         yield from _domain_type(ctx, domain)
 
 
-@kept_rows_of_each("pg_type", Divided.BY_TYPE)
+@cached_rows_of_each("pg_type", Divided.BY_TYPE)
 def user_types(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
     """A user-defined type, with its array type."""
     if isinstance(found, Enum):
@@ -323,7 +323,7 @@ def listed_collations(ctx: VirtualContext) -> Iterator[Collation]:
     return (found for found in objects(ctx.snapshot, Collation) if NEWER.get(found.id, 0) <= version)
 
 
-@kept_rows_of("pg_collation")
+@cached_rows_of("pg_collation")
 def pg_collation(ctx: VirtualContext) -> Iterator[Record]:
     """Collations."""
     for found in listed_collations(ctx):

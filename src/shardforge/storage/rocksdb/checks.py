@@ -15,7 +15,7 @@ import rocksdict
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check, reading
 from shardforge.storage.open_files import DATA_FILES_MAX
-from shardforge.storage.rocksdb.errors import is_about_list
+from shardforge.storage.rocksdb.errors import is_manifest_error
 from shardforge.storage.rocksdb.options import until
 
 
@@ -30,10 +30,10 @@ class FileChecks:
 
     def __iter__(self) -> Iterator[Check]:
         """Check the manifest, and then each file: first its raw bytes, and then its pairs, which verifies checksums."""
-        yield self._check_list
+        yield self._check_manifest
         for file in self._live_files():
             yield reading(self._folder / file["name"].lstrip("/"))
-            yield self._check_of(file["name"], file["start_key"], file["end_key"])
+            yield self._file_check(file["name"], file["start_key"], file["end_key"])
 
     def _live_files(self) -> list[dict[str, Any]]:
         """List the live files. Raises StorageError if the instance was closed while the slow checks were running."""
@@ -42,16 +42,16 @@ class FileChecks:
         except Exception as error:
             raise self._failure(error) from error
 
-    def is_lost(self, name: str, said: str) -> bool:
-        """Whether the error message `said` of a read-only instance shows that the file `name` is corrupt or lost.
+    def is_lost(self, name: str, message: str) -> bool:
+        """Whether the error message `message` of a read-only instance shows that the file `name` is corrupt or lost.
 
         An error about a file that a compaction has removed in the meantime does not count.
         """
-        if name not in said:
+        if name not in message:
             return False
         gone = not (self._folder / name.lstrip("/")).exists()
         live = any(file["name"] == name for file in self._live_files())
-        return live and (gone or "No such file" not in said)
+        return live and (gone or "No such file" not in message)
 
     def _view(self) -> rocksdict.Rdict:
         options = rocksdict.Options(raw_mode=True)
@@ -59,22 +59,22 @@ class FileChecks:
         options.set_wal_dir(str(self._folder.parent))  # otherwise it would replay the WAL written for mirrors
         return rocksdict.Rdict(str(self._folder), options, {"default": options}, rocksdict.AccessType.read_only())
 
-    def _check_list(self, _: int) -> tuple[int, bool]:
+    def _check_manifest(self, _: int) -> tuple[int, bool]:
         """Read MANIFEST and CURRENT, which RocksDB itself reads only on opening."""
-        error = self._error_of_list()
+        error = self._manifest_error()
         # A file that a compaction has just removed also causes this error, so report it only if it repeats.
-        if error is not None and str(error) == str(self._error_of_list()):
+        if error is not None and str(error) == str(self._manifest_error()):
             raise self._failure(error) from error
         return 0, False
 
-    def _error_of_list(self) -> Exception | None:
+    def _manifest_error(self) -> Exception | None:
         try:
             self._view().close()
         except Exception as error:  # noqa: BLE001 - rocksdict raises bare Exceptions
-            return error if is_about_list(error) else None
+            return error if is_manifest_error(error) else None
         return None
 
-    def _check_of(self, name: str, start: bytes, last: bytes) -> Check:
+    def _file_check(self, name: str, start: bytes, last: bytes) -> Check:
         """Return the check that reads one file's key range."""
         end = last + b"\x00"
         cursor: Any = None

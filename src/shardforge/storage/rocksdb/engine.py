@@ -97,31 +97,31 @@ class RocksEngine(RocksReader):
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
         try:
-            tables, has_list = len(matching(OS_FILES, path, "*.sst")), OS_FILES.exists(path / "CURRENT")
-        except OSError as unlisted:
-            raise failure(unlisted, f"open {path}") from unlisted
-        if tables and not has_list:  # otherwise RocksDB would start empty and delete them
+            tables, has_current = len(matching(OS_FILES, path, "*.sst")), OS_FILES.exists(path / "CURRENT")
+        except OSError as list_error:
+            raise failure(list_error, f"open {path}") from list_error
+        if tables and not has_current:  # otherwise RocksDB would start empty and delete them
             raise DamageError(f'data is corrupt: "{path / "CURRENT"}" is missing')
-        self._pooled = shared.files.take_for_shard(tables)
+        self._reserved_files = shared.files.reserve_for_shard(tables)
         try:
             self._anchor = new_anchor(path)
             remove_logs(path)
-            size, open_files = file_size(OS_FILES.measure(path).total), shared.files.data_files + self._pooled
+            size, open_files = file_size(OS_FILES.measure(path).total), shared.files.data_files + self._reserved_files
             options = options_of(shared, memory, compression, size, open_files, damaged=damaged)
             # Without the column family options, an existing database would get its original options and a small cache.
             database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
         except Exception as error:
-            shared.files.give_back(self._pooled)
+            shared.files.give_back(self._reserved_files)
             raise failure(error, f"open {path}") from error
         super().__init__(path, database)
-        self._logged = False
+        self._uses_wal = False
         """Whether writes also go to RocksDB's own WAL, from which mirrors read them."""
         self._errors = 0
         """The number of background errors that are known to be resolved."""
         self._recent = RecentWrites()
-        self._lost_seconds = 0.0
+        self._skip_seconds = 0.0
         """The time that scans have spent skipping tombstones since a flush was last considered."""
-        self._noting_flush = Lock()
+        self._flush_lock = Lock()
         self._file_tally = FileTally()
         shared.add(self)
         try:
@@ -159,13 +159,13 @@ class RocksEngine(RocksReader):
     def _steps(self, batch: Sequence[Write]) -> Iterator[None]:
         stubs: dict[int, Stub] = {}
         size = 0
-        for place, (key, value) in enumerate(batch):
+        for index, (key, value) in enumerate(batch):
             if value is None:
                 continue
             if len(value) <= sliced.PIECE:
                 size += len(value)
                 continue
-            stub = stubs[place] = yield from stub_in_steps(value)
+            stub = stubs[index] = yield from stub_in_steps(value)
             for piece in pieces_of(key, value, stub):
                 self._write(NativeBatch([piece]))
                 yield
@@ -211,10 +211,10 @@ class RocksEngine(RocksReader):
     def _write(self, native: NativeBatch) -> None:
         self._is_writing = True
         try:
-            self._database.write(native.writes, _LOGGED if self._logged else _UNLOGGED)
+            self._database.write(native.writes, _LOGGED if self._uses_wal else _UNLOGGED)
         except Exception as error:
-            if self._logged:  # a failed WAL write stops RocksDB but is not counted, so `write_rate` must probe
-                self._logged, self._errors = False, -1
+            if self._uses_wal:  # a failed WAL write stops RocksDB but is not counted, so `write_rate` must probe
+                self._uses_wal, self._errors = False, -1
             raise self._failure(error, "write data") from error
         finally:
             self._cursors = []
@@ -226,17 +226,17 @@ class RocksEngine(RocksReader):
 
     def begin_showing(self) -> str:
         """Start writing the WAL, and return the directory in which other processes can open a `RocksMirror`."""
-        self._logged = True
+        self._uses_wal = True
         return str(self.path.absolute())
 
     @property
     def is_showing(self) -> bool:
         """Whether every write since `begin_showing` has gone to the WAL."""
-        return self._logged
+        return self._uses_wal
 
     def end_showing(self) -> None:
         """Stop writing the WAL."""
-        self._logged = False
+        self._uses_wal = False
 
     def ingest(self, pieces: Iterable[bytes]) -> None:
         """Link a sorted file into the database."""
@@ -301,12 +301,12 @@ class RocksEngine(RocksReader):
 
         Tombstones are slowest to skip while they are in the memtable.
         """
-        self._lost_seconds += seconds
-        if self._lost_seconds < FLUSH_SECONDS_MIN or self._get is closed_get or self.damage is not None:
+        self._skip_seconds += seconds
+        if self._skip_seconds < FLUSH_SECONDS_MIN or self._get is closed_get or self.damage is not None:
             return
         entries = self._figure("rocksdb.num-entries-active-mem-table")
-        if self._lost_seconds >= flush_seconds(entries, self._figure(PROPERTIES["sst_bytes"])):
-            self._lost_seconds = 0.0
+        if self._skip_seconds >= flush_seconds(entries, self._figure(PROPERTIES["sst_bytes"])):
+            self._skip_seconds = 0.0
             if self._figure("rocksdb.num-deletes-active-mem-table") >= REMOVED_KEYS_MIN and self.can_flush():
                 self.begin_flush()
 
@@ -315,7 +315,7 @@ class RocksEngine(RocksReader):
         if not self.can_flush():
             raise no_space()
         cleared, database, pieces, recent = self._cleared, self._database, self._pieces, self._recent
-        with self._noting_flush:
+        with self._flush_lock:
             covered = recent.begin_flush()
         unused = pieces.unused(partial(self.scan_stubs, PIECES, PIECES_END))
         try:
@@ -325,7 +325,7 @@ class RocksEngine(RocksReader):
             pieces.remove(unused)
         except Exception as error:
             raise self._failure(error, "flush data", database) from error
-        with self._noting_flush:
+        with self._flush_lock:
             recent.end_flush(covered)
         self._flushed = max(self._flushed, cleared)
         self._cursors = []
@@ -441,7 +441,7 @@ class RocksEngine(RocksReader):
         """Swap the underlying database with that of another engine."""
         self.path, other.path = other.path, self.path
         self._anchor, other._anchor = other._anchor, self._anchor
-        self._pooled, other._pooled = other._pooled, self._pooled
+        self._reserved_files, other._reserved_files = other._reserved_files, self._reserved_files
         self._retired, other._retired = other._retired, self._retired
         self._database, other._database = other._database, self._database
         self._get, other._get = other._get, self._get
@@ -452,7 +452,7 @@ class RocksEngine(RocksReader):
         self.damage, other.damage = other.damage, self.damage
         self._cleared, self._flushed, self._errors = other._cleared, other._flushed, other._errors
         self._cursors, other._cursors = [], []
-        self._logged = other._logged = False
+        self._uses_wal = other._uses_wal = False
         for engine in (self, other):
             self._shared.remove(engine) if engine._get is closed_get else self._shared.add(engine)
 
@@ -481,5 +481,5 @@ class RocksEngine(RocksReader):
         self._cursors = []
         self._shared.remove(self)
         waits.close(self._database)
-        self._shared.files.give_back(self._pooled)
+        self._shared.files.give_back(self._reserved_files)
         remove_anchor(self._anchor)

@@ -29,7 +29,7 @@ DATA: Final = "data"
 _READY: Final = "data.ready"
 """The name that format 1 used for a snapshot that was about to replace `data`."""
 _ANCHOR: Final = "open"
-_DETOUR: Final = re.compile(rf"/{_ANCHOR}\.\d+/\.\.")
+_ANCHOR_IN_PATH: Final = re.compile(rf"/{_ANCHOR}\.\d+/\.\.")
 
 _numbers: Final = count(1)
 """Ensures that one process never reuses a name."""
@@ -75,12 +75,12 @@ def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
     with suppress(FileNotFoundError):
         current = (folder / "CURRENT").read_bytes()
         manifest = folder / current.decode("ascii", "replace").strip()
-        listed = manifest.read_bytes()
+        manifest_data = manifest.read_bytes()
         for file in matching(OS_FILES, folder, "*.sst"):
             with suppress(FileNotFoundError):  # it was no longer in the manifest
                 (copy / file.name).hardlink_to(file)
-        if manifest.stat().st_size == len(listed) and (folder / "CURRENT").read_bytes() == current and is_open():
-            (copy / manifest.name).write_bytes(listed)
+        if manifest.stat().st_size == len(manifest_data) and (folder / "CURRENT").read_bytes() == current and is_open():
+            (copy / manifest.name).write_bytes(manifest_data)
             (copy / "CURRENT").write_bytes(current)
             return True
     shutil.rmtree(copy)
@@ -89,7 +89,7 @@ def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
 
 def without_anchors(text: str) -> str:
     """Remove the anchors from the paths in a RocksDB message."""
-    return _DETOUR.sub("", text)
+    return _ANCHOR_IN_PATH.sub("", text)
 
 
 def interrupted(files: Files, shard: Path) -> str | None:

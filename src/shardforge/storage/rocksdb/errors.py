@@ -22,7 +22,7 @@ _FOLDERS: Final = re.compile(r"(?<!\S)(?:/[^:]*|\S*)/(?!output error)")
 
 Only absolute paths are matched across spaces.
 """
-_LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
+_CORRUPT_MANIFEST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """Matches RocksDB's messages for a corrupt manifest."""
 _CLOSING: Final = "Already mutably borrowed"
 """The message of rocksdict when another thread is closing the instance."""
@@ -30,9 +30,9 @@ _CANCELLED: Final = "Shutdown in progress"
 """RocksDB's message for a call that is aborted because another thread is retiring or closing the instance."""
 
 
-def is_about_list(error: Exception) -> bool:
+def is_manifest_error(error: Exception) -> bool:
     """Whether an error means that the manifest is corrupt, so that the set of files is unknown."""
-    return _LIST.search(str(error)) is not None
+    return _CORRUPT_MANIFEST.search(str(error)) is not None
 
 
 def is_cancelled(error: Exception) -> bool:

@@ -42,10 +42,10 @@ class FileTally:
     def of(self, folder: Path, files: Sequence[Mapping[str, Any]], span: Bounds) -> Sizes:
         """Return the sizes within a span of user keys. After a split, the files also hold keys of the other half."""
         with self._lock:
-            known = self._files if span == self._span else {}
-            if span == self._span and known.keys() == {file["name"] for file in files}:
+            cached = self._files if span == self._span else {}
+            if span == self._span and cached.keys() == {file["name"] for file in files}:
                 return self._sum
-            found = {file["name"]: known.get(file["name"]) or _sizes(folder, file, span) for file in files}
+            found = {file["name"]: cached.get(file["name"]) or _sizes(folder, file, span) for file in files}
             total: Counter[bytes] = Counter()
             for sizes in found.values():
                 total.update(sizes.by_account)
@@ -76,20 +76,20 @@ def _read(path: Path, first: bytes, last: bytes, span: Bounds) -> Sizes:
         sizes[account] = raw
         return Sizes(sizes, True)
     mixed, low = [], first
-    for high, place in table.blocks():
+    for high, handle in table.blocks():
         account = _account_between(low, high, span)
         if account is None:
-            mixed.append(place)
+            mixed.append(handle)
         else:
-            sizes[account] += place.size * raw // stored
+            sizes[account] += handle.size * raw // stored
         low = high
-    opened = mixed if len(mixed) <= MIXED_MAX else [mixed[n * len(mixed) // MIXED_MAX] for n in range(MIXED_MAX)]
+    sampled = mixed if len(mixed) <= MIXED_MAX else [mixed[n * len(mixed) // MIXED_MAX] for n in range(MIXED_MAX)]
     found: dict[bytes, int] = {}
-    for key, size in table.pair_sizes(opened):
+    for key, size in table.pair_sizes(sampled):
         if span[0] <= key[user_key_at(key) :] < span[1]:
             count_pair(found, key, size)
-    sizes.update({account: size * len(mixed) // len(opened) for account, size in found.items()})
-    return Sizes(sizes, len(opened) == len(mixed))
+    sizes.update({account: size * len(mixed) // len(sampled) for account, size in found.items()})
+    return Sizes(sizes, len(sampled) == len(mixed))
 
 
 def _account_between(low: bytes, high: bytes, span: Bounds) -> bytes | None:

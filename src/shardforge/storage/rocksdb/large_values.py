@@ -42,9 +42,9 @@ _MAGIC: Final = MARK + bytes.fromhex("5be4f916")
 _STUB: Final = struct.Struct(">16sIII")
 STUB_BYTES: Final = _STUB.size
 """The length of every stub. Comparing lengths first rules out most values cheaply."""
-_SUMMED_AT_ONCE: Final = 8
+_PIECES_PER_STEP: Final = 8
 """Number of pieces to checksum in one step."""
-_NAME: Final = struct.Struct(">II")
+_PIECE_SUFFIX: Final = struct.Struct(">II")
 
 
 class Stub(NamedTuple):
@@ -61,7 +61,7 @@ class Stub(NamedTuple):
     def keys(self, key: bytes) -> Iterator[bytes]:
         """Iterate over the engine keys of the pieces of `key`'s value."""
         for number in range(self.pieces):
-            yield _PIECES + key + _NAME.pack(self.checksum, number)
+            yield _PIECES + key + _PIECE_SUFFIX.pack(self.checksum, number)
 
 
 def stub_of(value: bytes) -> Stub | None:
@@ -83,7 +83,7 @@ def owner(key: bytes) -> bytes:
 
 def key_of_piece(key: bytes) -> bytes:
     """Given a piece's key, return the key of its large value."""
-    return key[len(_PIECES) : -_NAME.size]
+    return key[len(_PIECES) : -_PIECE_SUFFIX.size]
 
 
 def pieces_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
@@ -96,7 +96,7 @@ def stub_in_steps(value: bytes) -> Generator[None, None, Stub]:
     checksum = 0
     for number, start in enumerate(range(0, len(value), sliced.PIECE), 1):
         checksum = google_crc32c.extend(checksum, value[start : start + sliced.PIECE])
-        if number % _SUMMED_AT_ONCE == 0:
+        if number % _PIECES_PER_STEP == 0:
             yield
     return Stub(checksum, len(value), -(-len(value) // sliced.PIECE))
 
@@ -109,9 +109,9 @@ def assembled(cursor: Any, key: bytes, stub: Stub) -> bytes:
     """Reassemble the value of `key` from a cursor's view. Raises MissingPieceError and RocksDB's errors."""
     takes_long()
     pieces: list[bytes] = []
-    for at in stub.keys(key):
-        cursor.seek(at)
-        if not cursor.valid() or cursor.key() != at:
+    for piece_key in stub.keys(key):
+        cursor.seek(piece_key)
+        if not cursor.valid() or cursor.key() != piece_key:
             cursor.status()
             raise MissingPieceError(f"a piece of the value under {key.hex()} is missing")
         pieces.append(cursor.value())
@@ -139,7 +139,7 @@ class LargeValues:
 
         `whole` is false if corruption hides some of them. Any value that is read may then be a stub.
         """
-        self._whole = whole
+        self._is_complete = whole
         self.ahead: dict[bytes, Stub | None] = {key[len(AHEAD) :]: None for key, _ in ahead}
         """Maps each key with pieces written ahead to a stub that describes the pieces so far.
 
@@ -152,29 +152,29 @@ class LargeValues:
             self._stubs[key[len(STUBS) :]] = stub
 
     def __bool__(self) -> bool:
-        return bool(self._stubs) or not self._whole
+        return bool(self._stubs) or not self._is_complete
 
     def batch(self, writes: Sequence[Write], stubs: dict[int, Stub]) -> list[Write]:
         """Rewrite a batch to store `stubs` (by index) instead of large values, and to delete replaced pieces."""
-        found: list[Write] = []
-        large = {writes[place][0] for place in stubs}
-        last = {key: stubs.get(place) for place, (key, _) in enumerate(writes) if key in large} if large else {}
-        for place, (key, value) in enumerate(writes):
-            stub = stubs.get(place)
+        rewritten: list[Write] = []
+        large = {writes[index][0] for index in stubs}
+        last = {key: stubs.get(index) for index, (key, _) in enumerate(writes) if key in large} if large else {}
+        for index, (key, value) in enumerate(writes):
+            stub = stubs.get(index)
             if stub is None and value is not None:
-                found.append((key, value))
+                rewritten.append((key, value))
                 continue
             old = self._stubs.pop(key, None)
             if old is not None:
                 if old != last.get(key):
-                    found += [(at, None) for at in old.keys(key)]
-                found.append((STUBS + key, None))
+                    rewritten += [(at, None) for at in old.keys(key)]
+                rewritten.append((STUBS + key, None))
             if stub is None:
-                found.append((key, None))
+                rewritten.append((key, None))
             else:
                 self._stubs[key] = stub
-                found += [(STUBS + key, stub.encoded()), (key, stub.encoded())]
-        return found
+                rewritten += [(STUBS + key, stub.encoded()), (key, stub.encoded())]
+        return rewritten
 
     def piece_ahead(self, key: bytes, number: int, data: bytes) -> list[Write]:
         """Return the writes that store the next piece of `key`'s future value.
@@ -185,17 +185,17 @@ class LargeValues:
         if before is None or before.pieces != number or key in self._stubs:
             return []
         self.ahead[key] = Stub(0, before.size + len(data), number + 1)
-        return [(AHEAD + key, b""), (_PIECES + key + _NAME.pack(0, number), data)]
+        return [(AHEAD + key, b""), (_PIECES + key + _PIECE_SUFFIX.pack(0, number), data)]
 
     def stubs_ahead(self, writes: Sequence[Write]) -> Iterator[tuple[int, Stub]]:
         """Find the writes in a batch that store the stub of a value that was written ahead.
 
         Yield (index, stub) pairs.
         """
-        for place, (key, value) in enumerate(writes):
+        for index, (key, value) in enumerate(writes):
             stub = self.ahead.get(key)
             if stub is not None and value == stub.encoded():
-                yield place, stub
+                yield index, stub
 
     def end_ahead(self, key: bytes) -> tuple[bytes, bytes] | None:
         """Stop writing ahead for a key. Return the engine span of its pieces, unless they have become its value."""
@@ -203,7 +203,7 @@ class LargeValues:
         stub = self._stubs.get(key)
         if stub is not None and not stub.checksum:
             return None
-        return _PIECES + key + _NAME.pack(0, 0), _PIECES + key + _NAME.pack(1, 0)
+        return _PIECES + key + _PIECE_SUFFIX.pack(0, 0), _PIECES + key + _PIECE_SUFFIX.pack(1, 0)
 
     def forget(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Drop the stubs in a deleted span, and return the related engine spans that must also be deleted."""

@@ -29,8 +29,8 @@ class SharedMemory:
         self._engines: set[RocksEngine] = set()
         self._changing = Lock()
         """Guards `_engines`, because shards are opened on threads."""
-        self._crowded = write_buffer_size * 3 // 4
-        self._relieving: RocksEngine | None = None
+        self._flush_threshold = write_buffer_size * 3 // 4
+        self._flushing_engine: RocksEngine | None = None
 
     def add(self, engine: RocksEngine) -> None:
         """Register an engine, so that its memtables are considered for flushing."""
@@ -47,18 +47,18 @@ class SharedMemory:
 
         RocksDB itself would flush whichever engine writes next, however small its memtable, and again on every write.
         """
-        if self.write_buffers.get_usage() < self._crowded:
+        if self.write_buffers.get_usage() < self._flush_threshold:
             return
         # An engine that is closing frees its memory anyway.
         with contextlib.suppress(EngineClosedError), self._changing:
-            if self._relieving is not None and self._relieving.flushing:
+            if self._flushing_engine is not None and self._flushing_engine.flushing:
                 return  # its memory counts until the flush finishes
-            self._relieving = max(self._engines, key=lambda engine: engine.memtable_bytes())
-            fits = self._relieving.can_flush()
+            self._flushing_engine = max(self._engines, key=lambda engine: engine.memtable_bytes())
+            fits = self._flushing_engine.can_flush()
             # On a full disk, keep deletes in memory, because a failed flush would stop the engine.
             self.write_buffers.set_buffer_size(self.write_buffer_size * (1 if fits else ROOMY))
             if fits:
-                self._relieving.begin_flush()
+                self._flushing_engine.begin_flush()
 
     def statistics(self) -> dict[str, int]:
         """Return the bytes in use, for metrics."""

@@ -82,20 +82,20 @@ class RocksMirror(RocksReader):
         if not self._pool.try_take(self.files):
             raise StorageError(f"the limit on open files is too low for a mirror of {self.files} files", "53000")
         try:
-            with ExitStack() as undoing:
-                undoing.callback(lambda: self._pool.give_back(self.files))
+            with ExitStack() as cleanup:
+                cleanup.callback(lambda: self._pool.give_back(self.files))
                 scratch.mkdir(mode=0o700, exist_ok=True)
                 self._folder = Path(tempfile.mkdtemp(dir=scratch))
-                undoing.callback(shutil.rmtree, self._folder, ignore_errors=True)
+                cleanup.callback(shutil.rmtree, self._folder, ignore_errors=True)
                 link = self._folder / "data"
                 link.symlink_to(primary)
-                self._list = _FileList(link)
-                undoing.callback(self._list.close)
+                self._manifest_watch = _FileList(link)
+                cleanup.callback(self._manifest_watch.close)
                 options, access = mirror_options(shared), rocksdict.AccessType.secondary(str(self._folder))
                 database = rocksdict.Rdict(str(link), options, {"default": options}, access)
                 super().__init__(link, database)
                 self._count_files()
-                undoing.pop_all()
+                cleanup.pop_all()
         except Exception as error:
             raise DamageError(f"could not open a mirror of {primary}: {error}") from error
 
@@ -113,7 +113,7 @@ class RocksMirror(RocksReader):
         self._cursors = []
         try:
             self._database.try_catch_up_with_primary()
-            if self._list.has_stayed():
+            if self._manifest_watch.has_stayed():
                 return True
             self._count_files()
         except Exception as error:
@@ -134,5 +134,5 @@ class RocksMirror(RocksReader):
         """Stop following the primary. Memory and files are released when the last reference is dropped."""
         self._cursors = []
         self._pool.give_back(self.files)
-        self._list.close()
+        self._manifest_watch.close()
         shutil.rmtree(self._folder, ignore_errors=True)  # leftovers are removed at the next start

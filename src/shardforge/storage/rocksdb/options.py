@@ -16,7 +16,7 @@ from shardforge.storage.space import COMPACTED_FILES
 from shardforge.storage.sst.writer import table_options
 
 _MEGABYTE: Final = 1 << 20
-_NOT_FOR_DATA: Final = 10
+_NON_DATA_FILES: Final = 10
 """RocksDB subtracts this from `max_open_files` for its non-data files."""
 _BACKGROUND_JOBS_MAX: Final = 2
 _INFO_LOGS_KEPT: Final = 2
@@ -27,7 +27,7 @@ A higher number uses no more memory, because the memtable budget is shared.
 """
 _ARENA_BLOCK_SIZE: Final = 64 << 10
 """A memtable's allocation unit, which even a nearly empty shard takes from the shared memory. The default is 1 MB."""
-_REMOVED_WINDOW: Final = 50_000
+_TOMBSTONE_WINDOW: Final = 50_000
 """A file is compacted immediately if this many consecutive keys are nearly all tombstones, which slow every scan."""
 _FIRST_LEVEL_FILES: Final = 4
 _MANIFEST_BYTES: Final = 64 << 10
@@ -35,7 +35,7 @@ _MANIFEST_BYTES: Final = 64 << 10
 
 Opening a mirror (a secondary instance) holds the GIL for a time that is quadratic in the manifest's size.
 """
-_LOG_AHEAD: Final = 64 << 10
+_WAL_PREALLOCATION: Final = 64 << 10
 """The space that RocksDB preallocates for its WAL at a time.
 
 It is set through `max_total_wal_size`, which has no other effect when there is only one column family.
@@ -108,7 +108,7 @@ def options_of(
     options.set_write_buffer_manager(shared.write_buffers)
     options.set_write_buffer_size(write_buffer_size)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
-    options.set_max_total_wal_size(_LOG_AHEAD)
+    options.set_max_total_wal_size(_WAL_PREALLOCATION)
     options.set_compression_type(_compression(compression))
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_target_file_size_base(file_size)
@@ -121,11 +121,11 @@ def options_of(
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
-    options.set_max_open_files(open_files + _NOT_FOR_DATA)
+    options.set_max_open_files(open_files + _NON_DATA_FILES)
     options.set_table_cache_num_shard_bits(1)  # the default of 64 partitions evicts when just five files share one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # otherwise the last reader deletes old files on the event loop
-    options.add_compact_on_deletion_collector_factory(_REMOVED_WINDOW, _REMOVED_WINDOW * 9 // 10, 0.0)
+    options.add_compact_on_deletion_collector_factory(_TOMBSTONE_WINDOW, _TOMBSTONE_WINDOW * 9 // 10, 0.0)
     options.set_paranoid_checks(not damaged)
     options.set_disable_auto_compactions(damaged)
     return options

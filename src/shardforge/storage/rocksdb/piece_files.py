@@ -78,15 +78,15 @@ class PieceReader:
 
     def read(self, stub: bytes) -> bytes:
         """Read the piece that a stub refers to. Raises MissingPieceError and OSError."""
-        place = place_of(stub)
-        assert place is not None, "it is the stub of a piece"
-        path = _path(self._folder, place.file)
+        location = place_of(stub)
+        assert location is not None, "it is the stub of a piece"
+        path = _path(self._folder, location.file)
         try:
-            data = OS_FILES.read(path, place.offset, place.size)
+            data = OS_FILES.read(path, location.offset, location.size)
         except FileNotFoundError as error:
             raise MissingPieceError(f"{path} is missing") from error
-        if crc32c(data) != place.checksum:
-            raise MissingPieceError(f"wrong checksum in {path} at offset {place.offset}")
+        if crc32c(data) != location.checksum:
+            raise MissingPieceError(f"wrong checksum in {path} at offset {location.offset}")
         return data
 
 
@@ -98,13 +98,13 @@ class PieceFiles:
         self._folder = folder
         self._files = OS_FILES
         self._lock = Lock()
-        self._known = {int(path.stem) for path in matching(self._files, folder, f"*{_SUFFIX}")}
-        self._last = max(self._known, default=0)
+        self._live_files = {int(path.stem) for path in matching(self._files, folder, f"*{_SUFFIX}")}
+        self._last = max(self._live_files, default=0)
         self._writing: set[int] = set()
         """The files with a piece whose stub is not written yet."""
         self._next: dict[bytes, tuple[int, int]] = {}
         """The number and current size of each file, by the key of its next piece."""
-        self._given_up: list[tuple[weakref.ref[PieceReader], set[int]]] = []
+        self._pending_deletes: list[tuple[weakref.ref[PieceReader], set[int]]] = []
 
     def kept(self, key: bytes, data: bytes) -> bytes:
         """Store a piece durably, and return the value to write to RocksDB. Call `written` afterwards.
@@ -117,7 +117,7 @@ class PieceFiles:
                 return data
             if not file:
                 file = self._last = self._last + 1
-                self._known.add(file)
+                self._live_files.add(file)
             self._writing.add(file)
         files = self._files
         descriptor = files.open(_path(self._folder, file), create=not offset)
@@ -141,42 +141,42 @@ class PieceFiles:
 
     def whole_file(self, values: Sequence[bytes | None]) -> Path | None:
         """Return the file that consists of exactly these pieces, if there is one. Nothing more is appended to it."""
-        places, end = [place_of(value) for value in values], 0
-        first = places[0]
-        for place in places:
-            if first is None or place is None or (place.file, place.offset) != (first.file, end):
+        locations, end = [place_of(value) for value in values], 0
+        first = locations[0]
+        for location in locations:
+            if first is None or location is None or (location.file, location.offset) != (first.file, end):
                 return None
-            end += place.size
+            end += location.size
         if first is None:
             return None
-        self._close({first.file})
+        self._seal({first.file})
         path = _path(self._folder, first.file)
         return path if path.exists() and path.stat().st_size == end else None
 
-    def _close(self, files: set[int]) -> None:
+    def _seal(self, files: set[int]) -> None:
         self._next = {key: found for key, found in list(self._next.items()) if found[0] not in files}
 
     def unused(self, stubs: Callable[[], Iterable[Pair]]) -> set[int]:
         """Return the files that no current stub refers to. Pass them to `remove` after the next flush."""
         with self._lock:
-            if not self._known:
+            if not self._live_files:
                 return set()
-            used = {place.file for _, value in stubs() if (place := place_of(value)) is not None}
-            found = self._known - used - self._writing
-            self._close(found)
+            used = {location.file for _, value in stubs() if (location := place_of(value)) is not None}
+            found = self._live_files - used - self._writing
+            self._seal(found)
             return found
 
     def remove(self, unused: set[int]) -> None:
         """Delete files now, or after a later flush if snapshots can still read them. Raises OSError."""
         with self._lock:
-            if unused & self._known:
-                self._given_up.append((weakref.ref(self.reader), unused & self._known))
-                self._known -= unused
+            if unused & self._live_files:
+                self._pending_deletes.append((weakref.ref(self.reader), unused & self._live_files))
+                self._live_files -= unused
                 self.reader.later = PieceReader(self._folder)
                 self.reader = self.reader.later
-            gone = [found for found in self._given_up if found[0]() is None]
-            self._given_up = [found for found in self._given_up if found not in gone]
-        for _, files in gone:
+            unpinned = [found for found in self._pending_deletes if found[0]() is None]
+            self._pending_deletes = [found for found in self._pending_deletes if found not in unpinned]
+        for _, files in unpinned:
             for file in files:
                 _path(self._folder, file).unlink(missing_ok=True)
 

@@ -53,7 +53,7 @@ from shardforge.storage.rocksdb.snapshot import CHUNK_MAX, RocksSnapshot, backwa
 from shardforge.storage.rocksdb.sparse import SparseScans
 from shardforge.storage.rocksdb.walk import RocksWalk
 
-_REMOVED_MAX: Final = 16
+_SKIPPED_TOMBSTONES_MAX: Final = 16
 """A pooled iterator gives up after this many tombstones, since more would cost as much as a new iterator."""
 
 
@@ -71,7 +71,7 @@ class RocksReader:
         self._database = database
         self._get: Any = database.get  # saves an attribute lookup on the hottest call
         self._brief = rocksdict.ReadOptions()
-        self._brief.set_max_skippable_internal_keys(_REMOVED_MAX)
+        self._brief.set_max_skippable_internal_keys(_SKIPPED_TOMBSTONES_MAX)
         self._cursors: list[Any] = []
         """The pool of iterators over the current state, for `first` and `walk`.
 
@@ -127,7 +127,7 @@ class RocksReader:
     def first_stub(self, start: bytes, end: bytes) -> Pair | None:
         """Like `first`, but return the stub of a large value."""
         if self._cleared != self._flushed:
-            return self._first_until(start, end)
+            return self._first_bounded(start, end)
         cursors = self._cursors
         cursor = self._brief_cursor(cursors)
         cursor.seek(start)
@@ -140,19 +140,19 @@ class RocksReader:
             try:
                 cursor.status()
             except Exception:  # noqa: BLE001 - it gave up, or the bounded iterator will report the error
-                return self._first_until(start, end)
+                return self._first_bounded(start, end)
         cursors.append(cursor)
         return found
 
-    def _brief_cursor(self, kept: list[Any]) -> Any:
-        if self._is_writing or kept is not self._cursors:
+    def _brief_cursor(self, pool: list[Any]) -> Any:
+        if self._is_writing or pool is not self._cursors:
             return self.iterator(self._brief)
         try:
-            return kept.pop()
+            return pool.pop()
         except IndexError:
             return self.iterator(self._brief)
 
-    def _first_until(self, start: bytes, end: bytes) -> Pair | None:
+    def _first_bounded(self, start: bytes, end: bytes) -> Pair | None:
         cursor = self.iterator(until(end))
         cursor.seek(start)
         return self.pair_below(cursor, end)
@@ -268,11 +268,11 @@ class RocksReader:
 
     def walk(self, end: bytes, *, thorough: bool = False) -> RocksWalk:
         """Open an iterator on the current state, for keys below `end` at least. With `thorough`, it never gives up."""
-        kept = self._cursors
+        pool = self._cursors
         if thorough or self._cleared != self._flushed:
             bound = None if self.has_large_values else end  # the pieces of large values sort after every span
-            return RocksWalk(self, self.iterator(until(end) if bound else None), kept, bound, False)
-        return RocksWalk(self, self._brief_cursor(kept), kept, None, True)
+            return RocksWalk(self, self.iterator(until(end) if bound else None), pool, bound, False)
+        return RocksWalk(self, self._brief_cursor(pool), pool, None, True)
 
     def note_lost_time(self, seconds: float) -> None:
         """Record time that a scan spent skipping tombstones. Only a writable engine can act on this."""

@@ -79,11 +79,11 @@ class RocksImport:
             raise no_space()
         return missing
 
-    def _try_link(self, place: Path, file: ListedFile) -> bool:
+    def _try_link(self, source_dir: Path, file: ListedFile) -> bool:
         if file.name not in self._tables:  # other files may still grow
             return False
         try:
-            self._files.link(place / file.name, self._folder / file.name)
+            self._files.link(source_dir / file.name, self._folder / file.name)
         except OSError:  # the directories may be on different disks
             return False
         return True

@@ -58,11 +58,11 @@ class FileSizes:
         files = [file for file in self._files if file["num_deletions"]]
         if not files or sum(file["size"] for file in self._files) < BYTES_MIN:
             return Removals([], 0, (b"", b""))
-        spans = [span for file in files for span in self._emptied(file)]
-        around = min(file["start_key"] for file in files), max(file["end_key"] for file in files)
-        return Removals(sorted(set(spans)), max(0, sum(file["num_deletions"] for file in files) - len(spans)), around)
+        spans = [span for file in files for span in self._range_tombstones(file)]
+        bounds = min(file["start_key"] for file in files), max(file["end_key"] for file in files)
+        return Removals(sorted(set(spans)), max(0, sum(file["num_deletions"] for file in files) - len(spans)), bounds)
 
-    def _emptied(self, file: Mapping[str, Any]) -> list[Bounds]:
+    def _range_tombstones(self, file: Mapping[str, Any]) -> list[Bounds]:
         from shardforge.storage.sst.reader import Table  # see `_blocks`
 
         try:
@@ -88,8 +88,8 @@ class FileSizes:
             start, end = min(spans[n][0] for n in met), max(spans[n][1] for n in met)
             blocks = self._blocks(file, start, end, file["size"] if len(met) == 1 else 0)
             for n in met:
-                first, behind = (bisect_left(blocks, (bound, 0)) for bound in spans[n])
-                sizes[n] += sum(size for _, size in blocks[first:behind])
+                first, stop = (bisect_left(blocks, (bound, 0)) for bound in spans[n])
+                sizes[n] += sum(size for _, size in blocks[first:stop])
         return sizes
 
     def weights(self, start: bytes, end: bytes) -> list[tuple[bytes, int]] | None:
@@ -105,13 +105,13 @@ class FileSizes:
         files = [file for file in self._files if file["start_key"] < end and start <= file["end_key"]]
         blocks = sorted(block for file in files for block in self._blocks(file, start, end, step))
         size = 0
-        for place, (last, more) in enumerate(blocks, 1):
-            size += more
-            if place == len(blocks) or (size >= step and blocks[place][0] != last):
-                behind = min(end, last + b"\x00")
-                if (key := self._first_key(start, behind)) is not None:
+        for count, (last, block_size) in enumerate(blocks, 1):
+            size += block_size
+            if count == len(blocks) or (size >= step and blocks[count][0] != last):
+                slice_end = min(end, last + b"\x00")
+                if (key := self._first_key(start, slice_end)) is not None:
                     yield key, size
-                start, size = behind, 0
+                start, size = slice_end, 0
 
     def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes, whole_max: int) -> list[tuple[bytes, int]]:
         """Return a key at the end of each block that may overlap the span, with the block's size.

@@ -24,11 +24,11 @@ _CHUNK_BYTES: Final = 1 << 20
 def taken(items: Iterator[Pair], size: int) -> tuple[list[Pair], bool]:
     """Take at most `size` pairs, and not much more than `_CHUNK_BYTES`. Also return whether there may be more."""
     chunk: list[Pair] = []
-    left = _CHUNK_BYTES
+    bytes_left = _CHUNK_BYTES
     for pair in items:
         chunk.append(pair)
-        left -= len(pair[1])
-        if left < 0 or len(chunk) == size:
+        bytes_left -= len(pair[1])
+        if bytes_left < 0 or len(chunk) == size:
             return chunk, True
     return chunk, False
 
@@ -122,9 +122,9 @@ class RocksSnapshot:
         cursor = self._cursor
         cursor.seek(start)
         found = self._engine.pair_below(cursor, end, self._database)
-        return found if found is None or not is_stub(found[1]) else self._whole([found])[0]
+        return found if found is None or not is_stub(found[1]) else self._resolve_stubs([found])[0]
 
-    def _whole(self, pairs: list[Pair]) -> list[Pair]:
+    def _resolve_stubs(self, pairs: list[Pair]) -> list[Pair]:
         """Replace the stubs in the pairs by their large values."""
         assert self._pieces is not None, "it is open"
         return self._engine.whole(self._cursor, pairs, self._database, self._pieces, yields=self._yields)
@@ -138,7 +138,7 @@ class RocksSnapshot:
             chunk, more = take(start, end, size)
             if not chunk:
                 return
-            yield from self._whole(chunk) if is_stub(chunk[-1][1]) else chunk
+            yield from self._resolve_stubs(chunk) if is_stub(chunk[-1][1]) else chunk
             if reverse:
                 end = chunk[-1][0]
             else:
@@ -148,12 +148,12 @@ class RocksSnapshot:
     def _take_forwards(self, start: bytes, end: bytes, size: int) -> tuple[list[Pair], bool]:
         cursor = self._cursor
         chunk: list[Pair] = []
-        left = _CHUNK_BYTES
+        bytes_left = _CHUNK_BYTES
         cursor.seek(start)
         while pair := self._engine.pair_below(cursor, end, self._database):
             chunk.append(pair)
-            left -= len(pair[1])
-            if len(chunk) == size or left < 0 or is_stub(pair[1]):  # the next chunk seeks its first pair
+            bytes_left -= len(pair[1])
+            if len(chunk) == size or bytes_left < 0 or is_stub(pair[1]):  # the next chunk seeks its first pair
                 return chunk, True
             cursor.next()
         return chunk, False
@@ -161,7 +161,7 @@ class RocksSnapshot:
     def _take_backwards(self, start: bytes, end: bytes, size: int) -> tuple[list[Pair], bool]:
         cursor = self._cursor
         chunk: list[Pair] = []
-        left = _CHUNK_BYTES
+        bytes_left = _CHUNK_BYTES
         cursor.seek_for_prev(end)
         if cursor.valid() and cursor.key() == end:
             cursor.prev()
@@ -171,8 +171,8 @@ class RocksSnapshot:
                 return chunk, False
             value = cursor.value()
             chunk.append((key, value))
-            left -= len(value)
-            if len(chunk) == size or left < 0 or is_stub(value):
+            bytes_left -= len(value)
+            if len(chunk) == size or bytes_left < 0 or is_stub(value):
                 return chunk, True
             cursor.prev()
         self._engine.check(cursor, self._database)

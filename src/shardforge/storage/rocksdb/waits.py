@@ -79,8 +79,8 @@ def stop_background(database: rocksdict.Rdict) -> None:
     with contextlib.suppress(Exception):  # the Raft log has whatever could not be flushed
         database.flush(wait=True)
     database.cancel_all_background(False)
-    figure = database.property_int_value
-    while figure("rocksdb.num-running-compactions") or figure("rocksdb.num-running-flushes"):
+    int_property = database.property_int_value
+    while int_property("rocksdb.num-running-compactions") or int_property("rocksdb.num-running-flushes"):
         time.sleep(_POLL_SECONDS)
 
 

@@ -21,8 +21,8 @@ STEP_SECONDS: Final = 5e-6
 class RocksWalk:
     """A `Walk` over a RocksDB iterator. It exposes the iterator's own methods, so each step costs only one call."""
 
-    def __init__(self, engine: RocksReader, cursor: Any, kept: list[Any], bound: bytes | None, brief: bool) -> None:
-        """Wrap a cursor. `kept` is the engine's pool of iterators over the current state.
+    def __init__(self, engine: RocksReader, cursor: Any, pool: list[Any], bound: bytes | None, brief: bool) -> None:
+        """Wrap a cursor. `pool` is the engine's pool of iterators over the current state.
 
         A `brief` cursor is one that gives up after a few tombstones. It comes from the pool, and `close` returns it
         there.
@@ -37,7 +37,7 @@ class RocksWalk:
         self._database: Any = engine._database
         self._pieces = engine._pieces.reader
         self._cursor = cursor
-        self._kept = kept
+        self._kept = pool
         self._brief = brief
         self._began = 0.0
         """The thread's CPU time at a read's first seek, or 0. A brief cursor is never slow, so it is not timed."""

@@ -166,7 +166,7 @@ class Field:
 
 def _fields(columns: Columns, wanted: Sequence[int], constants: Sequence[Any]) -> list[Field]:
     """Return the fields for the column ids `wanted` in one layout."""
-    places: dict[int, tuple[int, int, int]] = {}
+    locations: dict[int, tuple[int, int, int]] = {}
     at = 2 + (len(columns) + 7) // 8
     variables: list[int] = []
     for position, (column, oid) in enumerate(columns):
@@ -175,16 +175,16 @@ def _fields(columns: Columns, wanted: Sequence[int], constants: Sequence[Any]) -
             variables.append(position)
         else:
             size = struct.calcsize("<" + width.code)
-            places[column] = position, at, size
+            locations[column] = position, at, size
             at += size
     for number, position in enumerate(variables):
-        places[columns[position][0]] = position, at + 4 * number, 0
+        locations[columns[position][0]] = position, at + 4 * number, 0
     found: list[Field] = []
     for column, constant in zip(wanted, constants, strict=True):
-        if column not in places:
+        if column not in locations:
             found.append(Field(_KEY if column == KEY else _ROW if column == ROW else _ABSENT, 0, constant))
             continue
-        position, offset, size = places[column]
+        position, offset, size = locations[column]
         oid = columns[position][1]
         field = Field(_KINDS.get(kind_of(oid), _OTHER), oid)
         field.bit, field.at, field.size = position, offset, size
@@ -282,15 +282,15 @@ class FieldReader:
             raise unreadable(error) from error
         return found
 
-    def null(self, pairs: Pairs, place: i64, wanted: bool) -> Pairs:
-        """Filter rows by whether a column is NULL or, if not `wanted`, is not NULL."""
+    def null(self, pairs: Pairs, index: i64, keep_null: bool) -> Pairs:
+        """Filter rows by whether a column is NULL or, if not `keep_null`, is not NULL."""
         found: list[Any] = []
         listed: list[Any] = pairs
         try:
             for pair in listed:
                 row: bytes = pair[1]
-                field = self.fields(row)[place]
-                if (field.constant is None if field.kind == _ABSENT else field.is_null(row)) == wanted:
+                field = self.fields(row)[index]
+                if (field.constant is None if field.kind == _ABSENT else field.is_null(row)) == keep_null:
                     found.append(pair)
         except IndexError as error:
             raise unreadable(error) from error

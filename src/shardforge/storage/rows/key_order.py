@@ -43,6 +43,6 @@ def _words(keys: pa.Array) -> list[npt.NDArray[np.uint64]] | None:
         return None
     count = -(-len(differing) // _WORD)
     packed = np.zeros((len(keys), count * _WORD), np.uint8)
-    for place, column in enumerate(differing.tolist()):
-        packed[:, place] = matrix[:, column]
+    for index, column in enumerate(differing.tolist()):
+        packed[:, index] = matrix[:, column]
     return list(packed.view(">u8").astype(np.uint64).T)

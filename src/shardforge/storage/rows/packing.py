@@ -70,7 +70,7 @@ class _Unpacker:
             starts[slot] = width
             width += len(wanted)
         assert len(columns) > 1, "a single column is not packed"
-        self._pick: Any = itemgetter(*[slot if place == VALUE else starts[slot] + place for slot, place in columns])
+        self._pick: Any = itemgetter(*[slot if index == VALUE else starts[slot] + index for slot, index in columns])
 
     def values(self, row: Row) -> Row:
         for slot, decode, nulls in self._slots:

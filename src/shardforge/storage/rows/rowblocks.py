@@ -163,17 +163,17 @@ class BlockReader:
         """Read the wanted columns of the newest layout, by column id."""
         newest = len(self._layouts) - 1
         if newest == 0:
-            return self._of_layout(0, rows)
+            return self._read_layout(0, rows)
         numbers = np.ndarray((len(rows.data) - 1,), "<u2", rows.data, strides=(1,))[rows.starts]
         found = np.unique(numbers).tolist()
         if found == [newest]:
-            return self._of_layout(newest, rows)
-        places = [np.flatnonzero(numbers == number) for number in found]
-        parts = [self._of_layout(number, rows.taken(at)) for number, at in zip(found, places, strict=True)]
-        back = np.argsort(np.concatenate(places))
-        return {column: joined([part[column] for part in parts]).taken(back) for column, _ in self._wanted}
+            return self._read_layout(newest, rows)
+        indexes = [np.flatnonzero(numbers == number) for number in found]
+        parts = [self._read_layout(number, rows.taken(at)) for number, at in zip(found, indexes, strict=True)]
+        original_order = np.argsort(np.concatenate(indexes))
+        return {column: joined([part[column] for part in parts]).taken(original_order) for column, _ in self._wanted}
 
-    def _of_layout(self, number: int, rows: Rows) -> dict[int, Column]:
+    def _read_layout(self, number: int, rows: Rows) -> dict[int, Column]:
         layout, count, data, starts = self._layouts[number], len(rows.starts), rows.data, rows.starts
         size = layout.head.itemsize
         # Gather the headers as raw bytes rather than field by field.
@@ -265,9 +265,9 @@ class BlockWriter:
         matrices = [matrix_of(part) for part in parts]
         if parts and all(matrix is not None for matrix in matrices):
             return of_matrix(np.hstack([heads.view(np.uint8).reshape(count, -1), *matrices]))  # type: ignore[list-item]
-        whole = pa.Array.from_buffers(pa.binary(layout.head.itemsize), count, [None, pa.py_buffer(heads)])
-        whole = whole.cast(pa.binary())
-        return pc.binary_join_element_wise(whole, *parts, b"") if parts else whole
+        headers = pa.Array.from_buffers(pa.binary(layout.head.itemsize), count, [None, pa.py_buffer(heads)])
+        headers = headers.cast(pa.binary())
+        return pc.binary_join_element_wise(headers, *parts, b"") if parts else headers
 
 
 # ---- values of equal length ----------------------------------------------------------------------

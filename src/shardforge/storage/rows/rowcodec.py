@@ -33,7 +33,7 @@ Row = tuple[Any, ...]
 Encoder = Callable[[Sequence[Any]], bytes]
 Decoder = Callable[[bytes], Row]
 
-_READERS_KEPT: Final = 32
+_CACHED_READERS_MAX: Final = 32
 LAYOUTS_MAX: Final = 1 << 16
 _LAYOUT: Final = struct.Struct("<H")
 
@@ -109,34 +109,34 @@ class _RowEncoder:
         self._header_size = layout.header.size
         self._no_nulls = bytes(layout.bitmap_size)
         slots = enumerate([*layout.fixed, *layout.variable], 2)
-        places = [
+        writers = [
             _ColumnWriter(layout, position, slot, sources[position]) for slot, position in slots if position in sources
         ]
-        self._fixed = [place for place in places if place.position in layout.fixed]
-        self._variable = places[len(self._fixed) :]
+        self._fixed = [writer for writer in writers if writer.position in layout.fixed]
+        self._variable = writers[len(self._fixed) :]
 
     def encode(self, values: Sequence[Any]) -> bytes:
         row = tuple(values)
         assert len(row) == len(self._fixed) + len(self._variable), "a row has a value for each column"
         fields: list[Any] = [self._number, self._no_nulls]
         nulls = 0
-        for place in self._fixed:
-            value = row[place.source]
+        for writer in self._fixed:
+            value = row[writer.source]
             if value is None:
-                nulls |= place.bit
-            fields.append(place.packed(value))
+                nulls |= writer.bit
+            fields.append(writer.packed(value))
         parts, end = [b""], self._header_size
-        for place in self._variable:
-            value = row[place.source]
+        for writer in self._variable:
+            value = row[writer.source]
             if value is None:
-                nulls |= place.bit
+                nulls |= writer.bit
             else:
-                parts.append(place.packed(value))
+                parts.append(writer.packed(value))
                 end += len(parts[-1])
             fields.append(end)
-        return self._joined(fields, nulls, parts, end)
+        return self._assemble(fields, nulls, parts, end)
 
-    def _joined(self, fields: list[Any], nulls: int, parts: list[bytes], size: int) -> bytes:
+    def _assemble(self, fields: list[Any], nulls: int, parts: list[bytes], size: int) -> bytes:
         """Assemble the row. The first item of `parts` is a placeholder for the header."""
         fields[1] = nulls.to_bytes(len(self._no_nulls), "little") if nulls else self._no_nulls
         parts[0] = self._pack(*fields)
@@ -158,43 +158,43 @@ class RowPatcher(_RowEncoder):
     def patched(self, row: bytes, values: Row) -> bytes | None:
         """Return the row with the new values, or None if a required column would be NULL. Raises XX001."""
         if not self._header_size <= len(row) <= sliced.PIECE or row[0] | row[1] << 8 != self._number:
-            return self._rewritten(row, values)
-        before = self._unpack(row)
-        nulls = 0 if before[1] == self._no_nulls else int.from_bytes(before[1], "little")
-        for place in self._places:
-            if (values[place.source] is None) != (nulls & place.bit != 0):
-                nulls ^= place.bit
+            return self._patch_by_decoding(row, values)
+        old_fields = self._unpack(row)
+        nulls = 0 if old_fields[1] == self._no_nulls else int.from_bytes(old_fields[1], "little")
+        for writer in self._places:
+            if (values[writer.source] is None) != (nulls & writer.bit != 0):
+                nulls ^= writer.bit
         if nulls & self._required:
             return None
-        fields = list(before)
-        for place in self._fixed:
-            fields[place.slot] = place.packed(values[place.source])
+        fields = list(old_fields)
+        for writer in self._fixed:
+            fields[writer.slot] = writer.packed(values[writer.source])
         parts, copied, growth, moved = [b""], self._header_size, 0, self._first_end
-        for place in self._variable:
-            _move_ends(fields, moved, place.slot, growth)
-            start: int = self._header_size if place.slot == self._first_end else before[place.slot - 1]
+        for writer in self._variable:
+            _move_ends(fields, moved, writer.slot, growth)
+            start: int = self._header_size if writer.slot == self._first_end else old_fields[writer.slot - 1]
             parts.append(row[copied:start])
-            parts.append(place.packed(values[place.source]))
-            copied, moved = before[place.slot], place.slot
+            parts.append(writer.packed(values[writer.source]))
+            copied, moved = old_fields[writer.slot], writer.slot
             growth += len(parts[-1]) - (copied - start)
         _move_ends(fields, moved, len(fields), growth)
         parts.append(row[copied:])
-        return self._joined(fields, nulls, parts, len(row) + growth)
+        return self._assemble(fields, nulls, parts, len(row) + growth)
 
-    def _rewritten(self, row: bytes, values: Row) -> bytes | None:
+    def _patch_by_decoding(self, row: bytes, values: Row) -> bytes | None:
         """Like `patched`, but by decoding and re-encoding the row.
 
         This handles rows of older layouts, and rows so large that copying them must yield to the event loop.
         """
         new = list(self._codec.decode(row))
-        for place in self._places:
-            new[place.position] = values[place.source]
+        for writer in self._places:
+            new[writer.position] = values[writer.source]
         return None if null_bitmap(new) & self._required else self._codec.encode(new)
 
 
-def _move_ends(fields: list[Any], first: int, behind: int, growth: int) -> None:
+def _move_ends(fields: list[Any], first: int, stop: int, growth: int) -> None:
     if growth:
-        for slot in range(first, behind):
+        for slot in range(first, stop):
             fields[slot] += growth
 
 
@@ -232,20 +232,20 @@ def _reading(layout: _Layout, wanted: set[int]) -> _ReadPlan:
         if width.from_packed is not None:
             conversions.append((size, width.from_packed))
         size += 1
-    places = list(layout.variable)
+    variable_positions = list(layout.variable)
     ends: dict[int, int] = {}
-    for index, position in enumerate(places):
+    for index, position in enumerate(variable_positions):
         # A column's end offset is also the next column's start, so skip it only if neither column is wanted.
-        if wanted.isdisjoint(places[index : index + 2]):
+        if wanted.isdisjoint(variable_positions[index : index + 2]):
             codes.append("4x")
             continue
         codes.append("I")
         ends[position] = size
         size += 1
     variables = []
-    for index, position in enumerate(places):
+    for index, position in enumerate(variable_positions):
         if position in wanted:
-            start = ends[places[index - 1]] if index else -1
+            start = ends[variable_positions[index - 1]] if index else -1
             variables.append((start, ends[position], layout.variable[position].decode))
             slots[position] = size
             size += 1
@@ -371,7 +371,7 @@ class RowCodec:
         found = self._decoders.get(key)
         if found is None:
             found = self.reader(positions).decode if COMPILED else self.plain_decoder(positions)
-            if len(self._decoders) < _READERS_KEPT:
+            if len(self._decoders) < _CACHED_READERS_MAX:
                 self._decoders[key] = found
         return found
 
@@ -389,7 +389,7 @@ class RowCodec:
         if found is None:
             wanted, constants = self._wanted(positions)
             found = FieldReader([layout.columns for layout in self._layouts], wanted, constants)
-            if len(self._readers) < _READERS_KEPT:
+            if len(self._readers) < _CACHED_READERS_MAX:
                 self._readers[key] = found
         return found
 

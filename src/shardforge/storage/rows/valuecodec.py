@@ -238,8 +238,8 @@ def _decode_cube(data: bytes) -> Any:
     return (numbers,) if data[0] == 1 else (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :])
 
 
-def _encode_tid(place: Any) -> bytes:
-    return _TID.pack(place.number, place.key is not None) + bytes(place.key or b"")
+def _encode_tid(tid: Any) -> bytes:
+    return _TID.pack(tid.number, tid.key is not None) + bytes(tid.key or b"")
 
 
 def _decode_tid(data: bytes) -> Any:
@@ -410,8 +410,8 @@ def _decode_record(data: bytes) -> Any:
     nulls = int.from_bytes(data[at : at + (count + 7) // 8], "little")
     at += (count + 7) // 8
     types, items, start = numbers[:count], [], 0
-    for place, (field, end) in enumerate(zip(_fields(types), numbers[count:], strict=True)):
-        items.append(None if nulls >> place & 1 else field.decode(data[at + start : at + end]))
+    for position, (field, end) in enumerate(zip(_fields(types), numbers[count:], strict=True)):
+        items.append(None if nulls >> position & 1 else field.decode(data[at + start : at + end]))
         start = end
     return _Classes.record(tuple(items), types, names)
 
@@ -430,7 +430,7 @@ def _null_bits(items: Sequence[Any]) -> bytes:
     )
 
 
-def _portions(count: int, nulls: bytes, decode: Callable[[int, int, int], Sequence[Any]]) -> Sequence[Any]:
+def _decode_in_chunks(count: int, nulls: bytes, decode: Callable[[int, int, int], Sequence[Any]]) -> Sequence[Any]:
     """Decode `count` items in chunks, by calling `decode(first, count, null bitmap)` for each."""
 
     def portion(first: int) -> Sequence[Any]:
@@ -457,14 +457,14 @@ def _fixed_items(width: Fixed) -> tuple[ItemsEncode, ItemsDecode]:
             start = at + first * size
             items: Sequence[Any]
             if code.endswith("s"):
-                items = [data[place : place + size] for place in range(start, start + some * size, size)]
+                items = [data[offset : offset + size] for offset in range(start, start + some * size, size)]
             else:
                 items = struct.unpack_from(f"<{some}{code}", data, start)
             if from_packed is not None:
                 items = list(map(from_packed, items))
             return [None if bitmap >> i & 1 else item for i, item in enumerate(items)] if bitmap else items
 
-        return _portions(count, nulls, portion)
+        return _decode_in_chunks(count, nulls, portion)
 
     return encode, decode
 
@@ -504,6 +504,6 @@ def _variable_items(codec: Variable) -> tuple[ItemsEncode, ItemsDecode]:
                 yield_point()
             return items
 
-        return _portions(count, nulls, portion)
+        return _decode_in_chunks(count, nulls, portion)
 
     return encode, decode

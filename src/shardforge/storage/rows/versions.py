@@ -53,7 +53,7 @@ def timestamps_of(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
     return ~_suffixes(engine_keys) >> np.uint64(1)
 
 
-def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
+def retained_between(engine_keys: pa.Array, after: int, since: int, until: int, decided: bytes) -> npt.NDArray[np.intp]:
     """Return the indexes of each key's newest version in (after, since], and of all versions in (since, until].
 
     This keeps the state at `since` and the full history after it. If `after` is 0, there is no earlier state to delete
@@ -69,14 +69,14 @@ def kept_between(engine_keys: pa.Array, after: int, since: int, until: int, deci
     return np.flatnonzero(is_later | (is_old & ~is_hidden & is_news))
 
 
-def tombstones_of(remembered: Pairs) -> Pairs:
+def tombstones_of(deletions: Pairs) -> Pairs:
     """Convert deletion records back into tombstones, as a vectorized form of `mvcc.deletions`."""
-    data, starts, _ = remembered.values
+    data, starts, _ = deletions.values
     times = np.ndarray((len(data) - 7,), ">u8", data, strides=(1,))[starts].astype(np.uint64)
     suffixes = (~(times << np.uint64(1) | np.uint64(1))).astype(">u8").view(np.uint8).reshape(-1, 8)
-    keys = pc.binary_join_element_wise(pc.binary_replace_slice(remembered.keys, 0, 1, b"v"), of_matrix(suffixes), b"")
-    nowhere = np.zeros(len(keys), np.int64)
-    return Pairs(keys, Rows(np.zeros(MARGIN, np.uint8), nowhere, nowhere))
+    keys = pc.binary_join_element_wise(pc.binary_replace_slice(deletions.keys, 0, 1, b"v"), of_matrix(suffixes), b"")
+    zero_offsets = np.zeros(len(keys), np.int64)
+    return Pairs(keys, Rows(np.zeros(MARGIN, np.uint8), zero_offsets, zero_offsets))
 
 
 def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
@@ -85,16 +85,16 @@ def seen_at(pairs: Pairs, timestamp: int, decided: bytes) -> Seen:
     `decided` is `Seen.decided` from the previous batch.
     """
     times = _suffixes(pairs.keys)
-    is_seen = times >= np.uint64(_TOP - (timestamp << 1 | 1))
+    is_visible = times >= np.uint64(_TOP - (timestamp << 1 | 1))
     is_row = times & np.uint64(1) == 1
     keys = pc.binary_slice(pairs.keys, 1, -8)
     last = keys[-1].as_py()
     stamps = ~times >> np.uint64(1)
-    found = Seen(keys, pairs.values, stamps, last, last if is_seen[-1] else b"", min(int(stamps.max()), timestamp))
-    again = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
-    if keys[0].as_py() == decided or again.any() or not (is_seen & is_row).all():
-        key = np.concatenate((np.array([keys[0].as_py() != decided], np.int64), ~again)).cumsum()  # 0 is `decided`
-        places = np.flatnonzero(is_seen & (key > 0))
-        newest = places[np.diff(key[places], prepend=0) > 0]
+    found = Seen(keys, pairs.values, stamps, last, last if is_visible[-1] else b"", min(int(stamps.max()), timestamp))
+    same_key = pc.equal(keys[1:], keys[:-1]).to_numpy(zero_copy_only=False)
+    if keys[0].as_py() == decided or same_key.any() or not (is_visible & is_row).all():
+        key = np.concatenate((np.array([keys[0].as_py() != decided], np.int64), ~same_key)).cumsum()  # 0 is `decided`
+        indexes = np.flatnonzero(is_visible & (key > 0))
+        newest = indexes[np.diff(key[indexes], prepend=0) > 0]
         return found.taken(newest[is_row[newest]])
     return found

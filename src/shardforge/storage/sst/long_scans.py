@@ -36,7 +36,7 @@ def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | 
     With `after`, the span must contain only versions, and only those later than `after` are guaranteed correct. Older
     ones may be missing, and deleted ones may appear. The scan also records each file's newest timestamp (`newest`).
     """
-    at, read = start, _of_files(copy, start, end, after)
+    at, read = start, _from_files(copy, start, end, after)
     while True:
         try:
             parts, last, is_plain = next(read)
@@ -50,7 +50,7 @@ def pairs_between(copy: Copy, start: bytes, end: bytes, size: int, after: int | 
         if found is not None:
             yield found
         elif after:  # look up single keys, since a scan would also read the files that `after` rules out
-            yield from in_columns(_later(copy.engine, parts, after), size)
+            yield from in_columns(_lookup_later(copy.engine, parts, after), size)
         else:
             yield from _asked(copy.engine, at, last + b"\x00", size)
         at = last + b"\x00"
@@ -61,7 +61,7 @@ def _asked(engine: Engine, start: bytes, end: bytes, size: int) -> Iterator[Pair
     return map(pairs_of, engine.batches(start, end, size))
 
 
-def _later(engine: Engine, parts: Sequence[Pairs], after: int) -> Iterator[Pair]:
+def _lookup_later(engine: Engine, parts: Sequence[Pairs], after: int) -> Iterator[Pair]:
     """Look up in the engine those keys of the parts that are later than `after`."""
     later = [part.keys.filter(pa.array(timestamps_of(part.keys) > np.uint64(after))) for part in parts]
     for key in sorted({key for keys in later for key in keys.to_pylist()}):
@@ -75,8 +75,8 @@ def in_columns(pairs: Iterator[Pair], size: int) -> Iterator[Pairs]:
         yield pairs_of(batch)
 
 
-def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
-    """Like `side_by_side`, and also yield whether the range has no large value and no range tombstone.
+def _from_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterator[tuple[list[Pairs], bytes, bool]]:
+    """Like `in_lockstep`, and also yield whether the range has no large value and no range tombstone.
 
     Raises UnsupportedFormatError.
     """
@@ -89,31 +89,31 @@ def _of_files(copy: Copy, start: bytes, end: bytes, after: int | None) -> Iterat
     else:
         sources = [(file.first, versions_unless_older(file, table, start, end, after)) for file, table in tables]
     at = start
-    for parts, last in side_by_side(sources):
-        behind = last + b"\x00"
-        has_stubs = bisect_left(copy.large, at) < bisect_left(copy.large, behind)
-        yield parts, last, not has_stubs and not any(low < behind and at < high for low, high in removed)
-        at = behind
+    for parts, last in in_lockstep(sources):
+        range_end = last + b"\x00"
+        has_stubs = bisect_left(copy.large, at) < bisect_left(copy.large, range_end)
+        yield parts, last, not has_stubs and not any(low < range_end and at < high for low, high in removed)
+        at = range_end
 
 
-def side_by_side(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[tuple[list[Pairs], bytes]]:
+def in_lockstep(sources: Sequence[tuple[bytes, Iterator[Pairs]]]) -> Iterator[tuple[list[Pairs], bytes]]:
     """Advance sorted sources in lockstep. Each step yields all their pairs up to some key, and that key.
 
     Each source is given with a lower bound on its keys, and is not read until the merge reaches that bound.
     """
-    waiting = sorted(sources, key=lambda source: source[0], reverse=True)
-    reading: list[_FileReader] = []
+    unopened = sorted(sources, key=lambda source: source[0], reverse=True)
+    readers: list[_FileReader] = []
     while True:
-        reading = [one for one in reading if one.more()]
-        last = min((one.last for one in reading), default=None)
-        while waiting and (last is None or waiting[-1][0] <= last):
-            one = _FileReader(waiting.pop()[1])
+        readers = [one for one in readers if one.more()]
+        last = min((one.last for one in readers), default=None)
+        while unopened and (last is None or unopened[-1][0] <= last):
+            one = _FileReader(unopened.pop()[1])
             if one.more():
-                reading.append(one)
+                readers.append(one)
                 last = one.last if last is None else min(last, one.last)
         if last is None:
             return
-        yield [part for one in reading if (part := one.taken(last)).keys], last
+        yield [part for one in readers if (part := one.taken(last)).keys], last
 
 
 class _FileReader:

@@ -30,7 +30,7 @@ log = logging.getLogger("shardforge.storage")
 
 def versions_unless_older(file: CopiedFile, table: Table, start: bytes, end: bytes, after: int) -> Iterator[Pairs]:
     """Yield a file's entries in a span of versions, unless the file is known to have none later than `after`."""
-    known = _noted(file.path)
+    known = _recorded_newest(file.path)
     if known <= after:
         return
     newest = 0
@@ -48,7 +48,7 @@ def _has_versions_outside(file: CopiedFile, table: Table, start: bytes, end: byt
     return before or (end <= file.last and next(table.pairs(end, _VERSIONS_END), None) is not None)
 
 
-def _contents(path: Path) -> bytes:
+def _fingerprint(path: Path) -> bytes:
     """Return the file's size and modification time, which are stored with the timestamp to detect a stale attribute.
 
     Copying another file over this one would leave the attribute in place.
@@ -57,12 +57,12 @@ def _contents(path: Path) -> bytes:
     return b"%d %d " % (facts.st_size, facts.st_mtime_ns)
 
 
-def _noted(path: Path) -> int:
+def _recorded_newest(path: Path) -> int:
     """Return the recorded timestamp, or INFINITY if there is none."""
     if sys.platform != "linux":
         return INFINITY
     try:
-        note, contents = os.getxattr(path, _ATTRIBUTE), _contents(path)
+        note, contents = os.getxattr(path, _ATTRIBUTE), _fingerprint(path)
         return int(note[len(contents) :]) if note.startswith(contents) else INFINITY
     except OSError, ValueError:
         return INFINITY
@@ -71,6 +71,6 @@ def _noted(path: Path) -> int:
 def _note(path: Path, newest: int) -> None:
     if sys.platform == "linux":
         try:
-            os.setxattr(path, _ATTRIBUTE, b"%b%d" % (_contents(path), newest))
+            os.setxattr(path, _ATTRIBUTE, b"%b%d" % (_fingerprint(path), newest))
         except OSError as error:
             log.debug("could not record the newest timestamp of a file: %s", error)

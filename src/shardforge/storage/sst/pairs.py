@@ -65,28 +65,28 @@ def pairs_in(blocks: Sequence[bytes]) -> Pairs:
     """Decode the pairs of consecutive blocks. Raises UnsupportedFormatError."""
     data = np.frombuffer(b"".join([*blocks, bytes(_PADDING)]), np.uint8)
     ends = np.cumsum(np.fromiter(map(len, blocks), np.int64, len(blocks)))
-    starts, limits = _stretches(data, ends)
-    nowhere = int(ends[-1])  # finished intervals point here, since zeros decode as an empty pair
+    starts, limits = _restart_intervals(data, ends)
+    padding_at = int(ends[-1])  # finished intervals point here, since zeros decode as an empty pair
     steps: list[tuple[Mask, Places, Places, Places, Places, Places]] = []
     at = starts
     while (active := at < limits).any():
-        at = np.where(active, at, nowhere)
-        shared, length, size, key = _head(data, at)
+        at = np.where(active, at, padding_at)
+        shared, length, size, key = _entry_headers(data, at)
         value = key + length
         steps.append((active, shared, length, key, value, size))
         at = value + size
     if steps[0][1].any():
         raise UnsupportedFormatError
-    places = np.flatnonzero(np.stack([step[0] for step in steps], axis=1))
+    indexes = np.flatnonzero(np.stack([step[0] for step in steps], axis=1))
     begins, sizes, lengths = (
-        np.stack(found, axis=1).take(places)
+        np.stack(found, axis=1).take(indexes)
         for found in (
             [value for _, _, _, _, value, _ in steps],
             [size for _, _, _, _, _, size in steps],
             [shared + length for _, shared, length, _, _, _ in steps],
         )
     )
-    keys, plain = _keys(data, [(shared, key) for _, shared, _, key, _, _ in steps], places, lengths)
+    keys, plain = _keys(data, [(shared, key) for _, shared, _, key, _, _ in steps], indexes, lengths)
     return Pairs(keys, Rows(data, begins, begins + sizes), plain)
 
 
@@ -95,7 +95,7 @@ def _gathered(data: npt.NDArray[np.uint8], kind: str, at: Places) -> npt.NDArray
     return np.asarray(np.ndarray((len(data) - size + 1,), kind, data, strides=(1,))[at])
 
 
-def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Places]:
+def _restart_intervals(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Places]:
     """Return the start and end offsets of each restart interval."""
     counts = _gathered(data, "<u4", ends - 4).astype(np.int64)
     if (counts >= _HASHED).any() or not counts.all():
@@ -110,7 +110,7 @@ def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Place
     return starts, until
 
 
-def _head(data: npt.NDArray[np.uint8], at: Places) -> tuple[Places, Places, Places, Places]:
+def _entry_headers(data: npt.NDArray[np.uint8], at: Places) -> tuple[Places, Places, Places, Places]:
     """Decode entry headers: the shared key length, unshared key length, value length, and offset of the key bytes."""
     head = _gathered(data, "<u8", at)
     if not (head & _LONG_HEAD).any():
@@ -129,28 +129,28 @@ def _head(data: npt.NDArray[np.uint8], at: Places) -> tuple[Places, Places, Plac
 
 
 def _keys(
-    data: npt.NDArray[np.uint8], steps: Sequence[tuple[Places, Places]], places: Places, lengths: Places
+    data: npt.NDArray[np.uint8], steps: Sequence[tuple[Places, Places]], indexes: Places, lengths: Places
 ) -> tuple[pa.Array, bool]:
     """Return the keys without their trailers, and whether all entries are puts."""
     width = int(lengths.max())
     if width > _KEY_BYTES_MAX:
         raise UnsupportedFormatError
     words = -(-width // 8)
-    whole: list[npt.NDArray[np.uint64]] = []
+    full_keys: list[npt.NDArray[np.uint64]] = []
     first_bytes = np.ascontiguousarray(_FIRST_BYTES[:, :words])
     for shared, key in steps:
         # Read from `shared` bytes before the key's suffix, and then overwrite those bytes with the previous key's.
         found = _gathered(data, f"V{8 * words}", key - shared).view(np.uint64).reshape(-1, words)
-        if whole:
-            found ^= (found ^ whole[-1]) & first_bytes.take(shared, axis=0)
-        whole.append(found)
-    matrix = np.stack(whole, axis=1).reshape(-1, words).take(places, axis=0).view(np.uint8)[:, :width]
+        if full_keys:
+            found ^= (found ^ full_keys[-1]) & first_bytes.take(shared, axis=0)
+        full_keys.append(found)
+    matrix = np.stack(full_keys, axis=1).reshape(-1, words).take(indexes, axis=0).view(np.uint8)[:, :width]
     if (lengths == width).all():
         return of_matrix(matrix[:, :-_TRAILER]), bool((matrix[:, -_TRAILER] == _PUT).all())
     kinds = matrix[np.arange(len(matrix)), lengths - _TRAILER]
     lengths -= _TRAILER
     offsets = np.zeros(len(lengths) + 1, np.int32)
     np.cumsum(lengths, out=offsets[1:])
-    held = pa.py_buffer(matrix[np.arange(width) < lengths[:, None]])
-    keys = pa.Array.from_buffers(pa.binary(), len(lengths), [None, pa.py_buffer(offsets), held])
+    buffer = pa.py_buffer(matrix[np.arange(width) < lengths[:, None]])
+    keys = pa.Array.from_buffers(pa.binary(), len(lengths), [None, pa.py_buffer(offsets), buffer])
     return keys, bool((kinds == _PUT).all())

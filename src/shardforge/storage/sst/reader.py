@@ -24,19 +24,19 @@ _FOOTER_BYTES: Final = 53
 _TAIL: Final = struct.pack("<IQ", 5, 0x88E2_41B7_85F4_CFF7)
 """The format version and magic number at the end of the file."""
 _XXH3: Final = 4
-_SPREAD: Final = 0x6B90_83D9
+_CHECKSUM_MULTIPLIER: Final = 0x6B90_83D9
 """The multiplier with which a block's compression type is mixed into its checksum."""
 _TRAILER: Final = struct.Struct("<BI")
 """A block's trailer: its compression type and its checksum."""
 _KEY_TRAILER: Final = 8
 """The size of the trailer after each key in a block, which holds the entry's type and sequence number."""
 _PUT: Final = 1
-_BEHIND_ALL: Final = b"\xff\xff"
+_MAX_KEY: Final = b"\xff\xff"
 _SNAPPY: Final = 1
 _CODECS: Final = {_SNAPPY: "snappy", 4: "lz4_raw", 7: "zstd"}
 _BLOCKS_AT_ONCE: Final = 512
 """Number of 16 KB blocks to read at once. With fewer, this is barely faster than reading pair by pair."""
-_BYTES_AT_ONCE: Final = 4 << 20
+_BYTES_PER_READ: Final = 4 << 20
 """Limits the number of blocks read at once when values are large."""
 
 _INDEX: Final = {  # the supported index: full keys, and handles without a length prefix
@@ -78,46 +78,46 @@ class Table:
 
     def removed(self) -> list[tuple[bytes, bytes]]:
         """Return the spans of the file's range tombstones."""
-        place = self._parts.get(b"rocksdb.range_del")
-        return [] if place is None else [(key[:-8], end) for key, end in _entries(self._block(place))]
+        handle = self._parts.get(b"rocksdb.range_del")
+        return [] if handle is None else [(key[:-8], end) for key, end in _entries(self._block(handle))]
 
     def pairs(self, start: bytes, end: bytes) -> Iterator[Pairs]:
         """Iterate over the entries with start <= key < end. Raises UnsupportedFormatError."""
-        lasts, places = self._indexed_blocks(start, end)
-        at, behind = bisect_left(lasts, start), bisect_left(lasts, end) + 1
-        while at < min(behind, len(places)):
-            some = places[at : min(behind, at + _BLOCKS_AT_ONCE)]
-            until = some[0].start + _BYTES_AT_ONCE
-            blocks = list(self._blocks([place for place in some if place is some[0] or place.start < until]))
+        lasts, handles = self._indexed_blocks(start, end)
+        at, stop = bisect_left(lasts, start), bisect_left(lasts, end) + 1
+        while at < min(stop, len(handles)):
+            batch = handles[at : min(stop, at + _BLOCKS_AT_ONCE)]
+            until = batch[0].start + _BYTES_PER_READ
+            blocks = list(self._blocks([handle for handle in batch if handle is batch[0] or handle.start < until]))
             found = pairs_in(blocks)
             first = found.below(start) if at == 0 or lasts[at - 1] < start else 0
             at += len(blocks)
-            last = found.below(end) if at >= behind - 1 else len(found.keys)
+            last = found.below(end) if at >= stop - 1 else len(found.keys)
             if first < last:
                 yield found.part(first, last)
 
     def block_sizes(self, start: bytes, end: bytes) -> list[tuple[bytes, int]]:
         """Return an upper key bound and the stored size for each block that may overlap a span."""
-        lasts, places = self._indexed_blocks(start, end)
+        lasts, handles = self._indexed_blocks(start, end)
         wanted = slice(bisect_left(lasts, start), bisect_left(lasts, end) + 1)
-        return [(last, place.size) for last, place in zip(lasts[wanted], places[wanted], strict=True)]
+        return [(last, handle.size) for last, handle in zip(lasts[wanted], handles[wanted], strict=True)]
 
     def data_bytes(self) -> tuple[int, int]:
         """Return the total size of all keys and values, and the size of their blocks in the file."""
-        kept = self.properties()
+        properties = self.properties()
         keys, values, count, stored = (
-            _number(kept[b"rocksdb." + name], 0)[0]
+            _number(properties[b"rocksdb." + name], 0)[0]
             for name in (b"raw.key.size", b"raw.value.size", b"num.entries", b"data.size")
         )
         return keys - _KEY_TRAILER * count + values, stored
 
     def blocks(self) -> list[tuple[bytes, _BlockHandle]]:
         """Return an upper key bound and the location for each data block. Raises UnsupportedFormatError."""
-        return list(zip(*self._indexed_blocks(b"", _BEHIND_ALL), strict=True))
+        return list(zip(*self._indexed_blocks(b"", _MAX_KEY), strict=True))
 
-    def pair_sizes(self, places: Sequence[_BlockHandle]) -> Iterator[tuple[bytes, int]]:
+    def pair_sizes(self, handles: Sequence[_BlockHandle]) -> Iterator[tuple[bytes, int]]:
         """Iterate over the key and size of each put in the given blocks. Raises UnsupportedFormatError."""
-        for block in self._blocks(places):
+        for block in self._blocks(handles):
             for key, value in _entries(block):
                 if key[-_KEY_TRAILER] == _PUT:
                     yield key[:-_KEY_TRAILER], len(key) - _KEY_TRAILER + len(value)
@@ -128,16 +128,16 @@ class Table:
         Raises UnsupportedFormatError.
         """
         kind = self.properties().get(_INDEX_KIND)
-        places = [self._meta, self._index, *self._parts.values()]
-        for name, place in self._parts.items():
+        handles = [self._meta, self._index, *self._parts.values()]
+        for name, handle in self._parts.items():
             if name.startswith(b"partitionedfilter."):
-                places += _indexed(self._block(place))[1]
-        below = _indexed(self._block(self._index))[1]
-        places += below
+                handles += _decode_index(self._block(handle))[1]
+        index_handles = _decode_index(self._block(self._index))[1]
+        handles += index_handles
         if kind == _TWO_LEVELS:
-            places += [place for block in self._blocks(below) for place in _indexed(block)[1]]
+            handles += [handle for block in self._blocks(index_handles) for handle in _decode_index(block)[1]]
         data, at = memoryview(self._file), 0
-        for start, size in sorted(set(places)):
+        for start, size in sorted(set(handles)):
             compression, stored = _TRAILER.unpack_from(data, start + size)
             if start != at or _checksum(data[start : start + size], compression) != stored:
                 raise UnsupportedFormatError
@@ -146,19 +146,19 @@ class Table:
             raise UnsupportedFormatError
 
     def _indexed_blocks(self, start: bytes, end: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
-        """Like `_indexed`, for at least the blocks that may overlap a span. Raises UnsupportedFormatError."""
+        """Like `_decode_index`, for at least the blocks that may overlap a span. Raises UnsupportedFormatError."""
         kept = self.properties()
         if any(kept.get(name) != value for name, value in _INDEX.items()) or b"rocksdb.compression_dict" in self._parts:
             raise UnsupportedFormatError
         kind = kept.get(_INDEX_KIND)
-        lasts, places = _indexed(self._block(self._index))
+        lasts, handles = _decode_index(self._block(self._index))
         if kind == _ONE_LEVEL:
-            return lasts, places
+            return lasts, handles
         if kind != _TWO_LEVELS:
             raise UnsupportedFormatError
-        wanted = places[bisect_left(lasts, start) : bisect_left(lasts, end) + 1]
-        parts = [_indexed(block) for block in self._blocks(wanted)]
-        return [last for some, _ in parts for last in some], [place for _, some in parts for place in some]
+        wanted = handles[bisect_left(lasts, start) : bisect_left(lasts, end) + 1]
+        parts = [_decode_index(block) for block in self._blocks(wanted)]
+        return [last for some, _ in parts for last in some], [handle for _, some in parts for handle in some]
 
     def _block(self, place: _BlockHandle) -> bytes:
         return next(self._blocks([place]))
@@ -171,9 +171,9 @@ class Table:
             kind, stored = _TRAILER.unpack_from(data, end)
             if _checksum(data[start:end], kind) != stored:
                 raise UnsupportedFormatError
-            yield self._unpacked(start, end, kind)
+            yield self._decompress(start, end, kind)
 
-    def _unpacked(self, start: int, end: int, kind: int) -> bytes:
+    def _decompress(self, start: int, end: int, kind: int) -> bytes:
         if not kind:
             return self._file[start:end]
         if kind not in _CODECS:
@@ -185,7 +185,7 @@ class Table:
 
 
 def _checksum(block: bytes | memoryview, kind: int) -> int:
-    return (xxh3_64_intdigest(block) ^ kind * _SPREAD) & 0xFFFF_FFFF
+    return (xxh3_64_intdigest(block) ^ kind * _CHECKSUM_MULTIPLIER) & 0xFFFF_FFFF
 
 
 def _number(data: bytes | mmap.mmap, at: int) -> tuple[int, int]:
@@ -217,19 +217,19 @@ def _entries(block: bytes) -> Iterator[tuple[bytes, bytes]]:
         yield key, block[value:at]
 
 
-def _indexed(block: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
+def _decode_index(block: bytes) -> tuple[list[bytes], list[_BlockHandle]]:
     """Decode an index block into an upper key bound and a location for each data block.
 
     A block's keys are at most its bound, and the keys of all later blocks exceed that bound.
     """
     end = len(block) - 4 - 4 * int.from_bytes(block[-4:], "little")
-    at, lasts, places = 0, [], []
+    at, lasts, handles = 0, [], []
     while at < end:
         shared, at = _number(block, at)
         if shared:
             raise UnsupportedFormatError
         length, at = _number(block, at)
         lasts.append(block[at : at + length])
-        place, at = _place(block, at + length)
-        places.append(place)
-    return lasts, places
+        handle, at = _place(block, at + length)
+        handles.append(handle)
+    return lasts, handles

@@ -24,7 +24,7 @@ from shardforge.storage.rocksdb import waits
 _PLAIN: Final = b"shardforge pairs"
 """The magic bytes at the start of a file in the plain format."""
 _LENGTHS: Final = struct.Struct("<II")
-_LINKED: Final = "linked.tmp"
+_INGEST_TEMP_NAME: Final = "linked.tmp"
 BLOCK_SIZE: Final = 16 << 10
 _BLOOM_BITS_PER_KEY: Final = 10
 
@@ -80,7 +80,7 @@ class TableWriter:
 
 def link_table(database: rocksdict.Rdict, folder: Path, pieces: Iterable[bytes]) -> None:
     """Assemble the pieces of a sorted file in the database's directory, and ingest the file."""
-    path = folder / _LINKED
+    path = folder / _INGEST_TEMP_NAME
     path.unlink(missing_ok=True)  # a crash may have left a hard link to an ingested file
     try:
         _write_table(path, pieces)
@@ -96,7 +96,7 @@ def link_file(database: rocksdict.Rdict, folder: Path, file: Path) -> bool:
     with file.open("rb") as opened:
         if opened.read(len(_PLAIN)) == _PLAIN:
             return False
-    path = folder / _LINKED
+    path = folder / _INGEST_TEMP_NAME
     path.unlink(missing_ok=True)
     path.hardlink_to(file)
     try:

@@ -35,7 +35,7 @@ _HEADER_MAGIC_1: Final = b"SFWAL\x01"
 RECORD_MAGIC: Final = b"\xf5SF"
 _HEADER: Final = struct.Struct("<6sQQQI")
 _FRAME: Final = struct.Struct("<3scII")
-_PLACE: Final = struct.Struct("<QQc")
+_CRC_PREFIX: Final = struct.Struct("<QQc")
 _MARK: Final = struct.Struct("<QQI")
 _PAIR: Final = struct.Struct("<QQ")
 _HARD: Final = struct.Struct("<QQQ")
@@ -124,7 +124,7 @@ def unpack_mark(data: bytes) -> Mark | None:
 def pack_record(sequence: int, offset: int, kind: bytes, payload: bytes, *, begins: bool = False) -> bytes:
     """Encode a record. It is valid only at this exact sequence and offset."""
     letter = kind.lower() if begins else kind
-    checksum = crc32c(_PLACE.pack(sequence, offset, letter) + payload)
+    checksum = crc32c(_CRC_PREFIX.pack(sequence, offset, letter) + payload)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload), checksum) + payload
 
 
@@ -133,7 +133,7 @@ def pack_record_head(
 ) -> bytes:
     """Encode a record whose full payload is `payload` + `body`, but omit `body`, which the caller appends."""
     letter = kind.lower() if begins else kind
-    checksum = extended(crc32c(_PLACE.pack(sequence, offset, letter) + payload), body)
+    checksum = extended(crc32c(_CRC_PREFIX.pack(sequence, offset, letter) + payload), body)
     return _FRAME.pack(RECORD_MAGIC, letter, len(payload) + len(body), checksum) + payload
 
 
@@ -146,7 +146,7 @@ def unpack_record(data: bytes, sequence: int, offset: int, at: int) -> LogRecord
     if magic != RECORD_MAGIC or end > len(data) or letter not in _LETTERS:
         return None
     payload = data[at + FRAME_SIZE : end]
-    if checksum != crc32c(_PLACE.pack(sequence, offset, letter) + payload):
+    if checksum != crc32c(_CRC_PREFIX.pack(sequence, offset, letter) + payload):
         return None
     kind = _LETTERS[letter]
     return LogRecord(offset, offset + FRAME_SIZE + length, kind, payload, letter != kind)

@@ -111,15 +111,15 @@ class LogIndex:
         self.base_index, self.base_term = index - 1, -1
 
 
-def run_at(found: Sequence[tuple[int, RecordLocation, object]], position: int) -> RecordLocation:
+def read_range_at(found: Sequence[tuple[int, RecordLocation, object]], position: int) -> RecordLocation:
     """Return the byte range to read at once for the entries from `position` on: about a megabyte of one segment.
 
     `found` holds each entry's index, its location, and the entry itself if it is only in memory.
     """
     start = found[position][1]
     end = start.offset + start.size
-    for _, place, change in islice(found, position + 1, None):
-        if change is not None or place.sequence != start.sequence or end > start.offset + READ_SIZE:
+    for _, location, change in islice(found, position + 1, None):
+        if change is not None or location.sequence != start.sequence or end > start.offset + READ_SIZE:
             break
-        end = place.offset + place.size
+        end = location.offset + location.size
     return RecordLocation(start.sequence, start.offset, end - start.offset)

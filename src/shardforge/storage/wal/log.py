@@ -53,13 +53,13 @@ from shardforge.storage.wal.format import (
     unpack_header,
     unpack_record,
 )
-from shardforge.storage.wal.index import LogIndex, RecordLocation, run_at
+from shardforge.storage.wal.index import LogIndex, RecordLocation, read_range_at
 from shardforge.storage.wal.recovery import MARK_NAME, Recovered, recover, segment_name
 
 SEGMENT_SIZE: Final = 64 << 20
 _RESERVE_SIZE: Final = 1 << 20
 """Space preallocated past the end. An fdatasync within it took 88 us, and one that grew the file took 135 us."""
-_QUICK_SIZE: Final = 64 << 10
+_INLINE_WRITE_MAX: Final = 64 << 10
 """Writing this many bytes to preallocated space takes about as long as handing the write to a thread."""
 _UNWRITTEN: Final = RecordLocation(0, 0, 0)
 
@@ -111,7 +111,7 @@ class RaftLog:
         """The first corruption that a reader has detected. It does not affect writes."""
         self._state = threading.Lock()
         """Guards the index and the pending changes. Held only briefly."""
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         """Held for the duration of a write and its sync."""
         self.torn_bytes = 0
         """The size of the torn tail that `open` truncated."""
@@ -174,24 +174,24 @@ class RaftLog:
     def _rewrite_tail(self, found: Recovered) -> None:
         """Rewrite everything after the mark into a new synced segment, which replaces the old tail."""
         index = self._index
-        kept = found.mark
+        mark = found.mark
         first = index.last_index + 1
-        while first - 1 > index.base_index and index.place(first - 1)[:2] >= kept:
+        while first - 1 > index.base_index and index.place(first - 1)[:2] >= mark:
             first -= 1
         tail = [_Change(ENTRY, pack_entry(*entry), entry[0]) for entry in self.read(first, index.last_index + 1)]
         # The new segment's START record must name an entry of the retained part, even if a reset came later.
-        known = found.at_mark if kept.sequence else index
+        known = found.at_mark if mark.sequence else index
         last = min(first - 1, known.last_index)
         start = last, known.term(last) or 0
         position = _Position(start, (index.base_index, index.base_term), index.hard)
-        self._create_segment(kept, position, tail)
-        replaced = [s for s in self._segments if kept.sequence < s < self._sequence]
+        self._create_segment(mark, position, tail)
+        replaced = [s for s in self._segments if mark.sequence < s < self._sequence]
         for sequence in replaced:
             del self._segments[sequence]
         for path in (*map(self._path, replaced), *found.leftovers):
             self._files.remove(path)
-        if kept.sequence:
-            self._segments[kept.sequence] = kept.offset
+        if mark.sequence:
+            self._segments[mark.sequence] = mark.offset
         self._files.sync_folder(self._folder)
 
     def _create_segment(self, previous: Mark, position: _Position, entries: Sequence[_Change] = ()) -> None:
@@ -221,17 +221,17 @@ class RaftLog:
             with contextlib.suppress(OSError):  # otherwise the next `open` removes it
                 files.remove(draft)
             raise
-        former, self._descriptor, self._reserved_end = self._descriptor, descriptor, 0
+        old_descriptor, self._descriptor, self._reserved_end = self._descriptor, descriptor, 0
         try:
             files.sync_folder(self._folder)
-            if former >= 0:
-                files.truncate(former, previous.offset)
+            if old_descriptor >= 0:
+                files.truncate(old_descriptor, previous.offset)
             files.write(self._mark_descriptor, pack_mark(Mark(sequence, len(data))), 0)
         except OSError as error:
-            raise self._give_up(error) from error
+            raise self._mark_failed(error) from error
         finally:
-            if former >= 0:
-                files.close(former)
+            if old_descriptor >= 0:
+                files.close(old_descriptor)
         with self._state:
             self._sequence = sequence
             self._segments[sequence] = len(data)
@@ -243,7 +243,7 @@ class RaftLog:
 
     def close(self) -> None:
         """Close the files, after waiting for any sync in progress. This does not sync."""
-        with self._writing:
+        with self._write_lock:
             for descriptor in (self._descriptor, self._mark_descriptor):
                 if descriptor >= 0:
                     self._files.close(descriptor)
@@ -303,15 +303,15 @@ class RaftLog:
             found = [(at, index.place(at), self._unwritten.get(at)) for at in range(low, high)]
         entries: list[Entry] = []
         size = 0
-        chunk, chunk_place = b"", _UNWRITTEN
-        for position, (at, place, change) in enumerate(found):
+        chunk, chunk_location = b"", _UNWRITTEN
+        for position, (at, location, change) in enumerate(found):
             if change is not None:
                 entry = unpack_entry(change.payload + change.body if change.body else change.payload)
             else:
-                if not chunk_place.covers(place):
-                    chunk_place = run_at(found, position)
-                    chunk = self._read_file(chunk_place)
-                entry = self._entry_in(chunk, chunk_place.offset, at, place)
+                if not chunk_location.covers(location):
+                    chunk_location = read_range_at(found, position)
+                    chunk = self._read_file(chunk_location)
+                entry = self._entry_in(chunk, chunk_location.offset, at, location)
             size += len(entry[2])
             if entries and size > bytes_max:
                 break
@@ -335,12 +335,12 @@ class RaftLog:
                 return 0, False
             self.damage = self.damage or found
             raise found from error
-        whole = HEADER_SIZE
+        valid_end = HEADER_SIZE
         for record in records(data, sequence):
-            whole = record.end
-        whole = whole if unpack_header(data) else 0
-        if whole < end and sequence in self._segments:
-            self.damage = DamageError(f"the log is corrupt: {path} at offset {whole}: a record cannot be read")
+            valid_end = record.end
+        valid_end = valid_end if unpack_header(data) else 0
+        if valid_end < end and sequence in self._segments:
+            self.damage = DamageError(f"the log is corrupt: {path} at offset {valid_end}: a record cannot be read")
             raise self.damage
         return len(data), False
 
@@ -435,7 +435,7 @@ class RaftLog:
 
         Raises: NoSpaceError, after which it can be retried. Any other StorageError makes the log unusable.
         """
-        with self._writing:
+        with self._write_lock:
             with self._state:
                 self._check_usable()
                 pending, self._pending = self._pending, []
@@ -448,7 +448,7 @@ class RaftLog:
                         self._pending = pending + self._pending
                     raise
                 except OSError as error:
-                    raise self._give_up(error) from error
+                    raise self._mark_failed(error) from error
             return self._durable_index
 
     def try_write(self) -> int | None:
@@ -460,14 +460,14 @@ class RaftLog:
         assert not self._unsynced, "a write begins when the one before it is synced"
         pending, offset = self._pending, self._segments[self._sequence]
         size = sum(change.size for change in pending)
-        if not pending or size > _QUICK_SIZE or offset + size >= min(self._reserved_end, self._segment_size):
+        if not pending or size > _INLINE_WRITE_MAX or offset + size >= min(self._reserved_end, self._segment_size):
             return None
         try:
             self._files.write(self._descriptor, _render(self._sequence, offset, pending), offset)
         except OSError as error:
             if is_full(error):
                 return None  # `sync` will find out whether there is space
-            raise self._give_up(error) from error
+            raise self._mark_failed(error) from error
         self._unsynced, self._pending = pending, []
         return self._descriptor
 
@@ -475,13 +475,13 @@ class RaftLog:
         """Report the result of the sync that followed `try_write`. A StorageError makes the log unusable."""
         written, self._unsynced = self._unsynced, []
         if error is not None:
-            raise self._give_up(error) from error
+            raise self._mark_failed(error) from error
         try:
             self._written(written)
         except OSError as failed:
-            raise self._give_up(failed) from failed
+            raise self._mark_failed(failed) from failed
 
-    def _give_up(self, error: OSError) -> StorageError:
+    def _mark_failed(self, error: OSError) -> StorageError:
         """Stop all writing, and return the error to raise."""
         self._failed = failure(error, f"write the log {self._folder}")
         return self._failed
@@ -553,7 +553,7 @@ class RaftLog:
     def begin_segment(self) -> None:
         """Make everything durable, and start a new segment. Blocks. The log must not be changed meanwhile."""
         self.sync()
-        with self._writing:
+        with self._write_lock:
             self._create_segment(Mark(self._sequence, self._segments[self._sequence]), self._position())
 
     def truncate_prefix(self, index: int) -> None:
@@ -564,19 +564,19 @@ class RaftLog:
                 assert index <= self._durable_index, "only durable entries may be dropped"
                 self._rebase(index, self._index.term(index) or 0)
         self.sync()
-        with self._writing:
+        with self._write_lock:
             with self._state:
                 first = self._index.base_index + 1
                 oldest = self._sequence
                 if first <= self._index.last_index:
                     oldest = self._index.place(first).sequence or oldest
-                doomed = [sequence for sequence in self._segments if sequence < oldest]
+                obsolete = [sequence for sequence in self._segments if sequence < oldest]
             try:
-                for sequence in sorted(doomed):
+                for sequence in sorted(obsolete):
                     self._files.discard(self._path(sequence))  # freeing the space inline would block commits
                     with self._state:
                         del self._segments[sequence]
-                if doomed:
+                if obsolete:
                     self._files.sync_folder(self._folder)
             except OSError as error:
                 self._failed = failure(error, f"truncate the log {self._folder}")

@@ -45,7 +45,7 @@ from shardforge.storage.wal.index import LogIndex, RecordLocation
 
 MARK_NAME: Final = "mark"
 _SEGMENT_NAME: Final = re.compile(r"[0-9]{16}\.log")
-_NOTHING: Final = Mark(0, 0)
+_NO_MARK: Final = Mark(0, 0)
 
 
 def segment_name(sequence: int) -> str:
@@ -100,12 +100,12 @@ def recover(files: Files, folder: Path) -> Recovered:
     paths = segments_in(files, folder)
     mark, mark_damage = _read_mark(files, folder)
     if not paths:
-        if mark != _NOTHING:
+        if mark != _NO_MARK:
             raise _damage(folder, 0, "every segment of the log is missing", 0)
         return Recovered(LogIndex(), LogIndex(), [], [], mark, 0)
     segments, leftovers = _chain(files, paths, mark)
     if not segments:
-        if mark != _NOTHING:
+        if mark != _NO_MARK:
             raise _damage(folder, 0, "every durable segment of the log is missing", 0)
         return Recovered(LogIndex(), LogIndex(), [], leftovers, mark, 0)
     if mark.sequence > segments[-1].header.sequence:
@@ -120,7 +120,7 @@ def recover(files: Files, folder: Path) -> Recovered:
         raise _damage(segments[-1].path, segments[-1].end, what, replay.index.last_index, segments[-1])
     if replay.index.base_term < 0:
         raise _damage(segments[0].path, 0, "the segments before it are missing", 0)
-    known = mark if mark.sequence >= segments[0].header.sequence else _NOTHING
+    known = mark if mark.sequence >= segments[0].header.sequence else _NO_MARK
     return Recovered(replay.index, replay.at_mark or replay.index, segments, leftovers, known, torn, mark_damage)
 
 
@@ -130,12 +130,12 @@ def _read_mark(files: Files, folder: Path) -> tuple[Mark, str]:
     try:
         data = files.read(path, 0, MARK_SIZE)
     except FileNotFoundError:  # it is created before the first segment
-        return _NOTHING, f"{path} was missing, and was rewritten"
+        return _NO_MARK, f"{path} was missing, and was rewritten"
     mark = unpack_mark(data)
     if mark is None:
         # The mark is not synced, so a power failure may leave a new one short or empty.
         damaged = len(data) == MARK_SIZE and data.strip(b"\x00")
-        return _NOTHING, f"{path} was corrupt, and was rewritten" if damaged else ""
+        return _NO_MARK, f"{path} was corrupt, and was rewritten" if damaged else ""
     return mark, ""
 
 
@@ -178,7 +178,7 @@ class _Replay:
         self.at_mark: LogIndex | None = None
         self._mark = mark
         self._started = False
-        self._based = False
+        self._base_known = False
         """Whether the true base is known, as opposed to just the start of the oldest remaining segment."""
 
     def whole_segment(self, segment: Segment) -> None:
@@ -199,7 +199,7 @@ class _Replay:
             )
             raise _damage(segment.path, end, what, self.index.last_index, segment)
         if end < segment.end:
-            follower = _proof(segment, end)
+            follower = _later_write(segment, end)
             if follower is not None:
                 what = f"a record cannot be read, but one at offset {follower.offset} can"
                 raise _damage(segment.path, end, what, self.index.last_index, segment)
@@ -234,8 +234,8 @@ class _Replay:
                 self._replaces_from(at)
                 if not index.base_index < at <= index.last_index + 1:
                     return False
-                place = RecordLocation(sequence, record.offset, record.end - record.offset)
-                index.append(at, term, place)
+                location = RecordLocation(sequence, record.offset, record.end - record.offset)
+                index.append(at, term, location)
             case kind if kind == HARD:
                 index.hard = unpack_hard(record.payload)
             case kind if kind == CUT:
@@ -244,7 +244,7 @@ class _Replay:
                 index.cut(at)
             case kind if kind == BASE:
                 at, term = unpack_position(record.payload)
-                self._based = self._based or at >= index.base_index
+                self._base_known = self._base_known or at >= index.base_index
                 index.rebase(at, term)
             case kind if kind == START:
                 at, term = unpack_position(record.payload)
@@ -253,14 +253,14 @@ class _Replay:
 
     def _replaces_from(self, at: int) -> None:
         """Handle the replacement of the entries from `at` on, which may reach back into removed segments."""
-        if at <= self.index.base_index and not self._based:
+        if at <= self.index.base_index and not self._base_known:
             self.index.lower_base(at)
 
     def _start(self, at: int, term: int) -> bool:
         index = self.index
         if not self._started:
             self._started = True
-            self._based = at == 0
+            self._base_known = at == 0
             index.base_index, index.base_term = at, term
             return True
         if index.term(at) not in (term, -1):
@@ -269,7 +269,7 @@ class _Replay:
         return True
 
 
-def _proof(segment: Segment, offset: int) -> LogRecord | None:
+def _later_write(segment: Segment, offset: int) -> LogRecord | None:
     """Return an intact record after `offset` that starts a later write, or None.
 
     A write starts only after the previous one is synced, so such a record proves that the unreadable data at `offset`
@@ -281,13 +281,13 @@ def _proof(segment: Segment, offset: int) -> LogRecord | None:
     return found
 
 
-def _damage(path: Path, offset: int, what: str, kept: int, segment: Segment | None = None) -> DamageError:
+def _damage(path: Path, offset: int, what: str, last_intact: int, segment: Segment | None = None) -> DamageError:
     """Return the error for a corrupt log, stating what can and cannot be read."""
-    lost = f"Entries after index {kept} are lost."
+    lost = f"Entries after index {last_intact} are lost."
     if segment is not None:
-        seen = _highest_after(segment, offset)
-        if seen:
-            lost = f"Entries from index {kept + 1} are lost; intact ones up to {seen} follow."
+        highest = _highest_after(segment, offset)
+        if highest:
+            lost = f"Entries from index {last_intact + 1} are lost; intact ones up to {highest} follow."
     return DamageError(
         f"the log is corrupt: {path} at offset {offset}: {what}",
         detail=lost,

@@ -49,8 +49,8 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[B
     """
 
     async def attempt() -> None:
-        async with moment(coordinator, spans) as now:
-            await now.link(blocking, await write(now.timestamp, now.boundaries))
+        async with moment(coordinator, spans) as allocated:
+            await allocated.link(blocking, await write(allocated.timestamp, allocated.boundaries))
 
     await repeated(coordinator, attempt)
 
@@ -58,10 +58,10 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[B
 async def repeated[T](coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]) -> T:
     """Retry `attempt` while it raises RefusedError, and return its result. Raises the same errors as `ingest`."""
     for number in range(ATTEMPTS_MAX):
-        coordinator.check_room()
+        coordinator.check_disk_space()
         with suppress(RefusedError):
             return await attempt()
-        coordinator.check_room()  # check now, as the abandoned files free their space during the backoff
+        coordinator.check_disk_space()  # check now, as the abandoned files free their space during the backoff
         await unpatched.sleep(AGAIN_SECONDS * number)
     raise ConsensusError("the shards repeatedly rejected the ingested rows", hint="Try again in a moment.")
 

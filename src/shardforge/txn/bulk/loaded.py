@@ -43,7 +43,7 @@ UNREAD: Final = b""
 """The placeholder that the transaction reads for a loaded row. The row exists, but its value is held elsewhere."""
 KEYS_A_CALL: Final = limits.declare(__name__, "KEYS_A_CALL", 4_000, small=7)
 AHEAD_MIN_US: Final = 300_000
-AHEAD_A_KEY_US: Final = 4
+AHEAD_PER_KEY_US: Final = 4
 """Estimated time per key to write and send the files, from the first prewrite to the last link."""
 AHEAD_MAX_US: Final = WINDOW_US // 2
 """The oracle's timestamp window always extends at least this far ahead."""
@@ -65,21 +65,21 @@ async def announce_loaded(
     `shards` maps each shard to its lock epoch. Return the timestamp, 0 if no timestamp can be reserved, or None if a
     leader has changed.
     """
-    step, left = transaction.row_locks.next_step(), iter(streamed.loaded)
+    step, remaining = transaction.row_locks.next_step(), iter(streamed.loaded)
     if None in await ask_all(
         [(shard, UndoPrewrite(transaction.id, step, lock_epoch)) for shard, lock_epoch in shards.items()]
     ):
         return None
-    while portion := list(islice(left, KEYS_A_CALL)):
+    while batch := list(islice(remaining, KEYS_A_CALL)):
         parts: dict[Shard, list[bytes]] = {}
-        for key in portion:
+        for key in batch:
             parts.setdefault(coordinator.router.shard_of(key), []).append(key)
         for shard, keys in parts.items():
             if shard not in shards or not await streamed.send(transaction, shard, [()], keys):
                 return None
         await yield_now()
-    distance = AHEAD_MIN_US + AHEAD_A_KEY_US * len(streamed.loaded)
-    return await coordinator.oracle.reserve(min(distance, AHEAD_MAX_US)) or Timestamp(0)
+    ahead_us = AHEAD_MIN_US + AHEAD_PER_KEY_US * len(streamed.loaded)
+    return await coordinator.oracle.reserve(min(ahead_us, AHEAD_MAX_US)) or Timestamp(0)
 
 
 async def stage(

@@ -18,7 +18,7 @@ from shardforge.storage.files import off_loop
 ATTEMPTS_MAX: Final = 10
 """Maximum number of times that the files are written, when leader changes force retries."""
 PIECE_BYTES: Final = limits.declare(__name__, "PIECE_BYTES", 4 << 20, small=700)
-PIECES_UNDER_WAY: Final = 2
+PIECES_IN_FLIGHT: Final = 2
 """Maximum pieces in flight, which limits how long other commands queue behind them in a shard's log."""
 
 
@@ -60,8 +60,8 @@ async def order(shard: Shard, txn: TxnId, *commands: Command, step: int = 0) -> 
 async def send(shard: Shard, txn: TxnId, blocking: Blocking, path: str, name: bytes, step: int = 0) -> int:
     """Replicate all pieces of a file under `name`, and return their number. Raises the same errors as `order`."""
     count = await count_of(blocking, path)
-    for first in range(0, count, PIECES_UNDER_WAY):
-        numbers = range(first, min(first + PIECES_UNDER_WAY, count))
+    for first in range(0, count, PIECES_IN_FLIGHT):
+        numbers = range(first, min(first + PIECES_IN_FLIGHT, count))
         pieces = [
             Piece(0, name, n, await off_loop(blocking, partial(_read, path, n * PIECE_BYTES), "send a file"))
             for n in numbers

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 WRITES_A_CALL: Final = limits.declare(__name__, "WRITES_A_CALL", 1_000, small=5)
 """Maximum writes in one `Stream` call. Applying this many takes a few milliseconds."""
-CALLS_UNDER_WAY: Final = 2
+CALLS_IN_FLIGHT: Final = 2
 """Maximum calls in flight, which limits how long other commands queue behind one transaction in a shard's log."""
 UNWRITTEN_MAX: Final = limits.declare(__name__, "UNWRITTEN_MAX", 20_000, small=5)
 
@@ -54,7 +54,7 @@ class Streamed:
 
         Only the leaders know which keys in these spans have an intent.
         """
-        self._unwritten: set[bytes] = set()
+        self._without_intent: set[bytes] = set()
         """A cache of keys within `spans` that are known to have no intent."""
         self.loaded: KeyTable[None] = KeyTable()
         """The keys of the rows that are written as files at commit (`loaded`)."""
@@ -68,7 +68,7 @@ class Streamed:
 
     def may_have(self, key: bytes) -> bool:
         """Whether the key may have a write that is no longer buffered. `values` gives the exact answer."""
-        return key in self.keys or key in self.loaded or (key not in self._unwritten and self.spans.covers(key))
+        return key in self.keys or key in self.loaded or (key not in self._without_intent and self.spans.covers(key))
 
     def may_have_any(self, keys: Sequence[bytes]) -> bool:
         """Whether `may_have` might be true for any of the keys."""
@@ -80,7 +80,7 @@ class Streamed:
         """Replace the keys of the intents with covering spans. May yield."""
         self.spans.add(self.keys)
         self.keys.clear()
-        self._unwritten.clear()
+        self._without_intent.clear()
 
     async def add(self, transaction: Transaction, writes: Sequence[KeyValue]) -> None:
         """Stream the writes as intents. May yield. Raises 57P03, 53100 and 40001.
@@ -90,22 +90,22 @@ class Streamed:
         """
         sent = 0
         while sent < len(writes):
-            ahead = writes[sent : sent + CALLS_UNDER_WAY * WRITES_A_CALL]
-            shard, _, end = self._client.router.part(ahead[0][0], ahead[-1][0] + b"\x00")
-            own = ahead[: bisect_left(ahead, end, key=itemgetter(0))]
-            cuts = (own[start : start + WRITES_A_CALL] for start in range(0, len(own), WRITES_A_CALL))
-            pieces = list(islice(chain.from_iterable(map(chunks, cuts)), CALLS_UNDER_WAY))
+            upcoming = writes[sent : sent + CALLS_IN_FLIGHT * WRITES_A_CALL]
+            shard, _, end = self._client.router.part(upcoming[0][0], upcoming[-1][0] + b"\x00")
+            in_shard = upcoming[: bisect_left(upcoming, end, key=itemgetter(0))]
+            batches = (in_shard[start : start + WRITES_A_CALL] for start in range(0, len(in_shard), WRITES_A_CALL))
+            pieces = list(islice(chain.from_iterable(map(chunks, batches)), CALLS_IN_FLIGHT))
             if await self.send(transaction, shard, pieces):
                 sent += sum(map(len, pieces))
 
     async def retract(self, transaction: Transaction, keys: Sequence[bytes]) -> None:
         """Remove any intents of the transaction on a few keys. Raises the same errors as `add`."""
-        left = keys
-        while left:
-            shard = self._client.router.shard_of(left[0])
+        remaining = keys
+        while remaining:
+            shard = self._client.router.shard_of(remaining[0])
             span = shard.descriptor.span
-            if await self.send(transaction, shard, [()], retracted=[key for key in left if key in span]):
-                left = [key for key in left if key not in span]
+            if await self.send(transaction, shard, [()], retracted=[key for key in remaining if key in span]):
+                remaining = [key for key in remaining if key not in span]
         for key in keys:
             self.keys.pop(key)
 
@@ -124,11 +124,11 @@ class Streamed:
         self.shards[shard], step = NO_LOCKS, locks.next_step()
         locks.abandoned = True  # the statement may be cancelled during these calls
         calls = [(shard, Stream(transaction.id, step, self.anchor, piece, loaded, retracted)) for piece in pieces]
-        answers = await ask_all(calls)
-        for granted in answers:
+        responses = await ask_all(calls)
+        for granted in responses:
             if granted is not None:
                 locks.enter(transaction, shard, granted.lock_epoch)
-        return None not in answers
+        return None not in responses
 
     async def values_in(
         self, transaction: Transaction, shard: Shard, start: bytes, end: bytes, *, reverse: bool
@@ -144,38 +144,38 @@ class Streamed:
         Raises 40001 if a leader has dropped them.
         """
         found: dict[bytes, bytes | None] = {}
-        left: list[bytes] = []
-        if len(self._unwritten) > UNWRITTEN_MAX:
-            self._unwritten.clear()
+        remaining: list[bytes] = []
+        if len(self._without_intent) > UNWRITTEN_MAX:
+            self._without_intent.clear()
         for key in each(keys):
             if key in self.loaded or self.keys.get(key) is False:
                 found[key] = UNREAD if key in self.loaded else None
             elif self.may_have(key):
-                left.append(key)
-        while left:
+                remaining.append(key)
+        while remaining:
             takes_long()
-            shard = self._client.router.shard_of(left[0])
+            shard = self._client.router.shard_of(remaining[0])
             span = shard.descriptor.span
-            some = [key for key in left if key in span]
+            in_shard = [key for key in remaining if key in span]
             lock_epoch = transaction.row_locks.lock_epoch_in(span) if self.spans.bounds else None
             with suppress(MovedError):
-                answer = await shard.ask(IntentsOn(transaction.id, some, lock_epoch))
-                found.update(answer.values)
-                looked = set(answer.values if lock_epoch is None else some[: some.index(answer.end) + 1])
-                self._unwritten |= looked - answer.values.keys()
-                left = [key for key in left if key not in looked]
+                response = await shard.ask(IntentsOn(transaction.id, in_shard, lock_epoch))
+                found.update(response.values)
+                checked = set(response.values if lock_epoch is None else in_shard[: in_shard.index(response.end) + 1])
+                self._without_intent |= checked - response.values.keys()
+                remaining = [key for key in remaining if key not in checked]
         return found
 
 
 async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequence[bytes], source: Source) -> None:
     """Register new rows held by `source`, for COMMIT to write. Raises the errors of `Streamed.add`, and 53200."""
-    coordinator.check_room()
+    coordinator.check_disk_space()
     transaction.writes.keep(keys)
     streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, keys[0])
     streamed.source = source
     streamed.loaded.set_all(keys, None)
     router = coordinator.router
-    one = router.shard_of(min(keys)) is router.shard_of(max(keys))
-    for shard in dict.fromkeys(map(router.shard_of, keys[:1] if one else keys)):
+    is_single_shard = router.shard_of(min(keys)) is router.shard_of(max(keys))
+    for shard in dict.fromkeys(map(router.shard_of, keys[:1] if is_single_shard else keys)):
         if shard not in streamed.shards:
             await streamed.send(transaction, shard, [()])  # this keeps the shard from being split

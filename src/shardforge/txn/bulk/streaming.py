@@ -49,9 +49,9 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
         return
     takes_long()
     writes: list[KeyValue] = Pile()
-    for some in parts(keys):
-        writes += values.pairs(some)
-        if transaction.streamed is not None and transaction.streamed.keys.has_any(some):
+    for batch in parts(keys):
+        writes += values.pairs(batch)
+        if transaction.streamed is not None and transaction.streamed.keys.has_any(batch):
             transaction.writes.rewrites = True
     for hidden in () if everything else transaction.writes.all_hidden():
         await _spill_hidden(transaction, hidden, space)
@@ -61,13 +61,13 @@ async def stream(coordinator: Coordinator, transaction: Transaction, *, everythi
     if everything:  # the transaction is committing and will not read again
         await streamed.add(transaction, writes)
         return
-    new: list[bytes] = Pile()
+    new_keys: list[bytes] = Pile()
     for key, value in each(writes):
         if key not in streamed.keys:
-            new.append(key)
+            new_keys.append(key)
         streamed.keys[key] = value is not None
     await streamed.add(transaction, writes)
-    transaction.writes.became_intents(writes, new)
+    transaction.writes.became_intents(writes, new_keys)
 
 
 async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: SpillSpace) -> None:
@@ -78,13 +78,13 @@ async def _spill_hidden(transaction: Transaction, hidden: HiddenWrites, space: S
     recent = hidden.recent
     keys: list[bytes] = Pile(each(recent))
     for first in range(0, len(keys), KEYS_A_STEP):
-        some = keys[first : first + KEYS_A_STEP]
-        unknown = [key for key in some if recent[key][0] is None]
+        batch = keys[first : first + KEYS_A_STEP]
+        unknown = [key for key in batch if recent[key][0] is None]
         intents = await transaction.intents_on(unknown)
         for key in unknown:
             recent[key] = key in intents, intents.get(key)
         if not space.lacks_space():  # a DELETE must still work when the disk is full
-            hidden.spill(some, space)
+            hidden.spill(batch, space)
         yield_point()
 
 

@@ -40,9 +40,9 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
 async def take_bookmark(client: ShardClient, keys: Keys, timestamp: Timestamp) -> Bookmark | None:
     """Wait for the keys' commits up to an allocated timestamp. Return its bookmark, or None if a shard has no mark."""
     spans = keys.whole()
-    answers = await client.ask_over(spans, AskMark(spans, timestamp))
-    marks = [(shard.descriptor.span.bounds, answer.mark) for shard, answer in answers if answer.mark is not None]
-    return Bookmark(timestamp, _digest(keys), marks) if len(marks) == len(answers) else None
+    responses = await client.ask_over(spans, AskMark(spans, timestamp))
+    marks = [(shard.descriptor.span.bounds, answer.mark) for shard, answer in responses if answer.mark is not None]
+    return Bookmark(timestamp, _digest(keys), marks) if len(marks) == len(responses) else None
 
 
 async def check_bookmark(client: ShardClient, keys: Keys, bookmark: Bookmark) -> None:
@@ -55,7 +55,7 @@ async def check_bookmark(client: ShardClient, keys: Keys, bookmark: Bookmark) ->
         await client.ask_over(within, CheckMark(mark, within, bookmark.timestamp))
 
 
-def is_refusal(error: Exception) -> bool:
+def is_history_lost(error: Exception) -> bool:
     """Whether an error means that the shards can no longer list the changes since a timestamp."""
     return isinstance(error, QueryError) and error.sqlstate == "72000"
 

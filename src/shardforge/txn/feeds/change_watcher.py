@@ -32,7 +32,7 @@ HINTS_MAX = limits.declare(__name__, "HINTS_MAX", 50_000, small=12)
 
 This is also the number of hints that a `Backlog` keeps in memory.
 """
-SPANS_AT_ONCE: Final = 32
+SPANS_PER_ROUND: Final = 32
 
 
 class Keys(Protocol):
@@ -137,21 +137,21 @@ class ChangeWatcher:
         more than `pending_max` such keys.
         """
         self._oracle.hear(timestamp)
-        nothing = Pulled(0, timestamp, (), False, timestamp, ())
-        last = {shard: nothing for shard, part in self._divided().items() if _is_quiet(shard, part, timestamp)}
-        while shards := [shard for shard in self._divided() if shard not in last or last[shard].more]:
+        empty = Pulled(0, timestamp, (), False, timestamp, ())
+        latest = {shard: empty for shard, part in self._divided().items() if _is_quiet(shard, part, timestamp)}
+        while shards := [shard for shard in self._divided() if shard not in latest or latest[shard].more]:
             calls = [(shard, self._call(self._parts[shard], timestamp, pending_max)) for shard in shards]
-            for shard, answer in zip(shards, await ask_all(calls), strict=True):
-                if answer is not None:
-                    last[shard] = answer
-                    self._take(shard, answer)
-                    if answer.more:
+            for shard, response in zip(shards, await ask_all(calls), strict=True):
+                if response is not None:
+                    latest[shard] = response
+                    self._take(shard, response)
+                    if response.more:
                         await yield_now()
-        answers = [last[shard] for shard in self._parts]
-        self.closed = max(self.closed, min(answer.closed for answer in answers))
-        if any(answer.pending is None for answer in answers):
+        responses = [latest[shard] for shard in self._parts]
+        self.closed = max(self.closed, min(response.closed for response in responses))
+        if any(response.pending is None for response in responses):
             return None
-        return [key for answer in answers for key in filter(self.owns, answer.pending or ())]
+        return [key for response in responses for key in filter(self.owns, response.pending or ())]
 
     def _divided(self) -> dict[Shard, _Part]:
         router = self._client.router
@@ -170,18 +170,18 @@ class ChangeWatcher:
             self._node, self._number, part.spans, self._infix, share, part.watch, part.taken, timestamp, pending_max
         )
 
-    def _take(self, shard: Shard, answer: Pulled) -> None:
+    def _take(self, shard: Shard, response: Pulled) -> None:
         part, owns = self._parts[shard], self.owns
-        if answer.watch != part.watch:
-            if answer.floor > self.closed:
-                gap = self.gap or Gap([], self.closed, answer.floor, overflowed=False)
-                spans, until = gap.spans + part.spans, max(gap.until, answer.floor)
-                self.gap = Gap(_joined(spans), gap.since, until, gap.overflowed or bool(part.watch))
-            part.watch, part.taken = answer.watch, 0
+        if response.watch != part.watch:
+            if response.floor > self.closed:
+                gap = self.gap or Gap([], self.closed, response.floor, overflowed=False)
+                spans, until = gap.spans + part.spans, max(gap.until, response.floor)
+                self.gap = Gap(_merge_spans(spans), gap.since, until, gap.overflowed or bool(part.watch))
+            part.watch, part.taken = response.watch, 0
             part.here = None if shard.local is None else watch_of(shard.local, self._node, self._number)
-        if answer.hints:
-            part.taken += len(answer.hints)
-            self._deliver(answer.hints if owns is None else [hint for hint in answer.hints if owns(hint[1])])
+        if response.hints:
+            part.taken += len(response.hints)
+            self._deliver(response.hints if owns is None else [hint for hint in response.hints if owns(hint[1])])
             if part.here is not None:  # a remote leader drops them at the next pull
                 part.here.forget(part.taken)
 
@@ -207,7 +207,7 @@ class ChangeWatcher:
         """
         if self.gap is not None:
             await other.pull(self.gap.until)
-            self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
+            self.gap = Gap(_merge_spans(added), self.gap.since, self.gap.until, overflowed=False) if added else None
 
 
 async def hints_between(
@@ -221,7 +221,7 @@ async def hints_between(
     await client.ask_over(spans, Close(until, wait=True))
     waiting = deque(spans)
     while waiting:
-        some = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]  # a hashed table has hundreds
+        some = [waiting.popleft() for _ in range(min(len(waiting), SPANS_PER_ROUND))]  # a hashed table has hundreds
         parts = [client.router.part(start, end) for start, end in some]
         calls = [(shard, VersionsIn(low, high, after, until)) for shard, low, high in parts]
         for (start, end), (_, _, high), page in zip(some, parts, await ask_all(calls), strict=True):
@@ -241,7 +241,7 @@ def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:
     return reader is not None and reader.is_quiet
 
 
-def _joined(spans: Sequence[Bounds]) -> list[Bounds]:
+def _merge_spans(spans: Sequence[Bounds]) -> list[Bounds]:
     """Merge the spans into sorted, disjoint spans that cover the same keys."""
     found: list[Bounds] = []
     for start, end in sorted(spans):

@@ -56,8 +56,8 @@ class Feed:
         """All changes up to this timestamp have been delivered."""
         self._backlog = Backlog(spill)
         self._watcher = ChangeWatcher(coordinator, keys, since, self._backlog.add, self.wake)
-        self._has_news = False
-        self._news = Signal()
+        self._was_woken = False
+        self._wakeup = Signal()
         coordinator.snapshots.pin(since)
 
     @classmethod
@@ -85,20 +85,20 @@ class Feed:
 
     def wake(self) -> None:
         """End the current or the next `wait`."""
-        self._has_news = True
-        self._news.send()
+        self._was_woken = True
+        self._wakeup.send()
 
     @property
     def backlog(self) -> int | None:
         """The number of undelivered changes known to this process, or None if they exceed the memory limit."""
-        there, here = self._watcher.backlog, self._backlog.count
-        return None if there is None or here is None else there + here
+        at_leaders, buffered = self._watcher.backlog, self._backlog.count
+        return None if at_leaders is None or buffered is None else at_leaders + buffered
 
     async def wait(self, seconds: float) -> None:
         """Wait until shortly after something has been committed, or for at most `seconds`."""
-        if self._has_news or self._backlog.count != 0 or self._watcher.gap or await self._news.wait(seconds):
+        if self._was_woken or self._backlog.count != 0 or self._watcher.gap or await self._wakeup.wait(seconds):
             await unpatched.sleep(COALESCE_SECONDS)
-        self._has_news = False
+        self._was_woken = False
 
     async def switch_to(self, keys: Keys, added: list[Bounds]) -> None:
         """Switch to different keys at the current position. Only the `added` spans need a catch-up scan.
@@ -110,7 +110,7 @@ class Feed:
         try:
             await self._watcher.pull(self.position, 0)
             await self._watcher.take_over(old, added)
-            await self._scan(old)
+            await self._catch_up(old)
         finally:
             old.close()
 
@@ -119,10 +119,10 @@ class Feed:
         await self._watcher.pull(until)
         if not any_number and self.position < until and self.backlog is None:
             raise UnknownChangesError
-        await self._scan(self._watcher, any_number=any_number)
+        await self._catch_up(self._watcher, any_number=any_number)
         await run_preemptible(self._backlog.settle)
 
-    async def _scan(self, watcher: ChangeWatcher, *, any_number: bool = True) -> None:
+    async def _catch_up(self, watcher: ChangeWatcher, *, any_number: bool = True) -> None:
         if watcher.gap is not None:
             async with aclosing(watcher.catch_up_scan()) as pages:
                 async for hints in pages:
@@ -138,9 +138,9 @@ class Feed:
 
     async def hints(self, low: Hint, high: Hint) -> AsyncIterator[list[Hint]]:
         """After `fill`, iterate over the hints in [low, high) in order, BATCH at a time."""
-        while some := await self._between(low, high):
-            yield some
-            low = some[-1][0], some[-1][1] + b"\x00"
+        while batch := await self._between(low, high):
+            yield batch
+            low = batch[-1][0], batch[-1][1] + b"\x00"
             await yield_now()
 
     async def _between(self, low: Hint, high: Hint) -> list[Hint]:
@@ -175,13 +175,13 @@ async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Chang
     """Read the old and new values for the hints, with one call per shard unless the rows are large."""
     values: dict[Hint, tuple[bytes | None, bytes | None]] = {}
     while len(values) < len(hints):
-        wanted: dict[Shard, list[Hint]] = defaultdict(list)
+        by_shard: dict[Shard, list[Hint]] = defaultdict(list)
         for hint in hints:
             if hint not in values:
-                wanted[client.router.shard_of(hint[1])].append(hint)
-        answers = await ask_all([(shard, ReadChanges(some)) for shard, some in wanted.items()])
-        for some, answer in zip(wanted.values(), answers, strict=True):
-            values.update(zip(some, () if answer is None else answer.values, strict=False))
+                by_shard[client.router.shard_of(hint[1])].append(hint)
+        responses = await ask_all([(shard, ReadChanges(shard_hints)) for shard, shard_hints in by_shard.items()])
+        for shard_hints, response in zip(by_shard.values(), responses, strict=True):
+            values.update(zip(shard_hints, () if response is None else response.values, strict=False))
     return [Change(*hint, *values[hint]) for hint in hints if values[hint] != (None, None)]
 
 
@@ -249,11 +249,11 @@ class NetChanges:
         async for hints in feed.hints(behind(feed.position), behind(until)):
             await run_preemptible(self._note, hints)
         feed.advance(until)
-        found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile(), feed.position)
+        net = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile(), feed.position)
         size = 0
-        for at in range(0, len(found.keys), BATCH):
+        for at in range(0, len(net.keys), BATCH):
             await yield_now(queued=True)
-            keys = found.keys[at : at + BATCH]
+            keys = net.keys[at : at + BATCH]
             old = await values_at(coordinator, keys, self.since)
             new = await values_at(coordinator, keys, feed.position)
             size += sum(map(len, filter(None, (*old, *new))))
@@ -261,9 +261,9 @@ class NetChanges:
                 raise UnknownChangesError
             for before, after in zip(old, new, strict=True):
                 if before != after:
-                    found.old.extend(() if before is None else (before,))
-                    found.new.extend(() if after is None else (after,))
-        return found
+                    net.old.extend(() if before is None else (before,))
+                    net.new.extend(() if after is None else (after,))
+        return net
 
     def _note(self, hints: Sequence[Hint]) -> None:
         self._keys.update((key, None) for _, key in hints)

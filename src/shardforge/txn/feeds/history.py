@@ -77,27 +77,27 @@ class History:
         Raises: QueryError 55000 if some of them may have been garbage collected.
         """
         after, since, until = wanted
-        place = HistoryCursor.of(cursor)
+        position = HistoryCursor.of(cursor)
         await self._apply(until)
         found: list[Pair] = []
-        size = looked_at = 0
-        while not place.is_end and size < bytes_max and looked_at < LOOK_BYTES:
+        size = examined_bytes = 0
+        while not position.is_end and size < bytes_max and examined_bytes < LOOK_BYTES:
             try:
-                pairs, behind, deleted = await self._portion(place, wanted)
+                pairs, next_position, deleted = await self._read_portion(position, wanted)
             except MovedError:
                 continue
-            chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, place.dealt_with(since))
+            chosen = [] if after == since else mvcc.newest_pairs(pairs, after, since, position.decided_key(since))
             if since < until:
                 chosen = sorted(chosen + mvcc.all_pairs(pairs, since, until))
             if deleted:
                 chosen = sorted(chosen + mvcc.deletions(deleted, after, until))
             found += chosen
             read = _size(pairs)
-            looked_at += read + _size(deleted)
+            examined_bytes += read + _size(deleted)
             size += read if len(chosen) == len(pairs) and not deleted else _size(chosen)
-            place = behind
+            position = next_position
             await yield_now()
-        return await self.checked(wanted, found, place)
+        return await self.checked(wanted, found, position)
 
     async def is_applied(self, until: Timestamp) -> bool:
         """Wait until the leaders have applied every commit up to a timestamp. Return False if it is in the future."""
@@ -116,9 +116,9 @@ class History:
             raise QueryError("the row versions at that timestamp are no longer retained", "55000")
         if place.is_end:
             return Page(found, b"", 1.0)
-        return Page(found, place.cursor, self._passed(place))
+        return Page(found, place.cursor, self._fraction_done(place))
 
-    def _passed(self, place: HistoryCursor) -> float:
+    def _fraction_done(self, place: HistoryCursor) -> float:
         before = total = 0.0
         for shard, size in self._sizes:
             span = shard.descriptor.span
@@ -131,7 +131,7 @@ class History:
                 before += size * (0.5 if here is None else here.share_before(place.engine_key))
         return before / (total or 1)
 
-    async def _portion(
+    async def _read_portion(
         self, place: HistoryCursor, wanted: Wanted
     ) -> tuple[Sequence[Pair], HistoryCursor, Sequence[Pair]]:
         """Read the next versions from `place`.
@@ -142,9 +142,9 @@ class History:
         end = shard.descriptor.span.end
         found: Portion = await shard.ask(self._call(place.engine_key, HistoryCursor(end).engine_key, wanted))
         pairs = found.pairs
-        behind = HistoryCursor(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else HistoryCursor(end)
+        next_position = HistoryCursor(mvcc.key_of(pairs[-1][0]), pairs[-1][0]) if found.more else HistoryCursor(end)
         deleted: list[Pair] = []
-        low, high = mvcc.deletions_span(place.key, behind.key)
+        low, high = mvcc.deletions_span(place.key, next_position.key)
         while wanted.after and low < high:
             found = await shard.ask(self._call(low, high, wanted))
             deleted += found.pairs
@@ -156,7 +156,7 @@ class History:
                 )
             low = deleted[-1][0] + b"\x00" if found.more else high
             await yield_now()
-        return pairs, behind, deleted
+        return pairs, next_position, deleted
 
     def _call(self, start: bytes, end: bytes, wanted: Wanted) -> ReadPortion | ReadChangedPortion:
         after = min(wanted.after, wanted.since)
@@ -205,7 +205,7 @@ class HistoryCursor(NamedTuple):
         """The smallest engine key that remains to be read."""
         return self.version + b"\x00" if self.version else b"v" + self.key
 
-    def dealt_with(self, until: Timestamp) -> bytes:
+    def decided_key(self, until: Timestamp) -> bytes:
         """Return the current key if its version as of `until` has already been passed, and b"" otherwise."""
         return self.key if self.version and mvcc.seen_by(self.version, until) else b""
 

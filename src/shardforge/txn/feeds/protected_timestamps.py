@@ -33,7 +33,7 @@ from shardforge.txn.internal import transact
 
 TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 5.0, small=1.0)
 """How often the controller checks for rows that have expired or were removed."""
-OF_SLOT: Final = "slot "
+SLOT_PREFIX: Final = "slot "
 """The name prefix of the rows of replication slots. These do not expire, and are removed with their slots."""
 _PROTECTED_END: Final = prefix_end(PROTECTED_START)
 _CHANGE_LOCK: Final = meta_key("changing holds")
@@ -58,7 +58,7 @@ class ProtectedTimestamps:
         """Return the current protected timestamps by name."""
         return await transact(self._coordinator, _read)
 
-    def rows_here(self) -> Rows:
+    def local_rows(self) -> Rows:
         """Like `rows`, for the controller. It avoids a transaction, which would allocate timestamps in an idle cluster.
 
         Raises: ConsensusError in any other process.
@@ -114,8 +114,8 @@ class ProtectedTimestamps:
         return Job("protected timestamps", Lifetime.CONTROLLER, self._expire, TICK_SECONDS)
 
     async def _expire(self) -> None:
-        rows = self.rows_here()
-        self._notice(rows)
+        rows = self.local_rows()
+        self._notify_if_advanced(rows)
         for name, row in rows.items():
             if self._coordinator.oracle.has_expired(row.renewed, row.expires_us):
                 log.warning("the protection of old versions for backup %s has expired", name)
@@ -136,9 +136,9 @@ class ProtectedTimestamps:
                 await write_protected(transaction, name, row)
             return rows if row is None else rows | {name: row}
 
-        self._notice(await transact(self._coordinator, write))
+        self._notify_if_advanced(await transact(self._coordinator, write))
 
-    def _notice(self, rows: Rows) -> None:
+    def _notify_if_advanced(self, rows: Rows) -> None:
         if _oldest(rows.values()) > self._answered:
             self._answered = INFINITY
             for listener in self.ended:

@@ -35,7 +35,7 @@ class NumberClient:
         self._coordinator = coordinator
         self._calls = calls
         self._clock = clock
-        self._counted: dict[TxnId, Transaction] = {}
+        self._numbered: dict[TxnId, Transaction] = {}
         """The transactions that have requested a number. Finished ones are removed when the controller next asks."""
         self._cached: dict[Timestamp, Entry] = {}
         self._cached_until_ns = 0
@@ -44,10 +44,10 @@ class NumberClient:
             coordinator.membership.calls.answer(HAS_TIMED, self._has_timed)
 
     async def _running(self, _sender: int, _nothing: None) -> list[TxnId]:
-        self._counted = {
-            txn: one for txn, one in self._counted.items() if not one.committed and one.state is not TxnState.ENDED
+        self._numbered = {
+            txn: one for txn, one in self._numbered.items() if not one.committed and one.state is not TxnState.ENDED
         }
-        return list(self._counted)
+        return list(self._numbered)
 
     async def _has_timed(self, _sender: int, _nothing: None) -> bool:
         return False
@@ -56,11 +56,11 @@ class NumberClient:
         """Call the controller, with retries. A store for stale reads tries only once."""
         attempt = partial(self._calls.to_controller, method, question)
         try:
-            return await retry(attempt, CONTROLLER_BACKOFF, self._clock, when=self._may_be_answered)
+            return await retry(attempt, CONTROLLER_BACKOFF, self._clock, when=self._should_retry)
         except NetworkError as error:
             raise ConsensusError("the controller does not answer", hint="Try again in a moment.") from error
 
-    def _may_be_answered(self, error: DatabaseError) -> bool:
+    def _should_retry(self, error: DatabaseError) -> bool:
         if self._coordinator.stale is not None or not is_unanswered(error):
             return False
         self._coordinator.membership.check_in_touch()
@@ -75,7 +75,7 @@ class NumberClient:
         if coordinator.stale is not None:
             transaction.number = await self.next_seen()
             return
-        self._counted[transaction.id] = transaction
+        self._numbered[transaction.id] = transaction
         transaction.number = await self.ask(ASSIGN, transaction.id)
         transaction.is_counted = True
 
@@ -100,7 +100,7 @@ class NumberClient:
         known = self._cached if keeps else {}
         missing = sorted({timestamp for timestamp in timestamps if timestamp not in known})
         for first in range(0, len(missing), TIMESTAMPS_A_CALL):
-            some = missing[first : first + TIMESTAMPS_A_CALL]
-            entries = await self.ask(ENTRIES, some)
-            known.update(zip(some, entries, strict=True))
+            batch = missing[first : first + TIMESTAMPS_A_CALL]
+            entries = await self.ask(ENTRIES, batch)
+            known.update(zip(batch, entries, strict=True))
         return known

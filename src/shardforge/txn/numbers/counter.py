@@ -42,7 +42,7 @@ LEAP: Final = 1 << 24
 
 That cluster may assign this many numbers after its last backup, and this cluster still reuses none of them.
 """
-_NEAR: Final = 1 << 30
+_ORDER_PRESERVING_JUMP: Final = 1 << 30
 """A jump smaller than this preserves the order of xids, which are compared modulo 2^32."""
 _YEAR_2000_US: Final = 946_684_800_000_000
 _DAY_US: Final = 86_400_000_000
@@ -128,10 +128,10 @@ def above_timed(now: Timestamp) -> Counter:
 
 def after(number: int) -> int:
     """Return the counter's `next` after the even `number` has been assigned."""
-    return _ordinary(number + 1)
+    return _skip_special_xids(number + 1)
 
 
-def _ordinary(odd: int) -> int:
+def _skip_special_xids(odd: int) -> int:
     """Skip any pair of numbers that includes a special xid."""
     while (odd + 1) % EPOCH < LEAST:
         odd += 2
@@ -140,16 +140,16 @@ def _ordinary(odd: int) -> int:
 
 def advanced(counter: Counter, cuts: Iterable[Timestamp], txns: Iterable[TxnId]) -> tuple[Counter, list[Entry]]:
     """Add the cuts that are later than the last one, and then number the transactions that have no number yet."""
-    following, last, made = counter.next, counter.cut, []
+    next_number, last_cut, new_cuts = counter.next, counter.cut, []
     for timestamp in sorted(cuts):
-        if timestamp > last:
-            made.append(Entry(timestamp, True, following + 1))
-            following, last = after(following + 1), timestamp
+        if timestamp > last_cut:
+            new_cuts.append(Entry(timestamp, True, next_number + 1))
+            next_number, last_cut = after(next_number + 1), timestamp
     unsettled = dict(counter.unsettled)
     for txn in sorted(set(txns).difference(unsettled.values())):
-        unsettled[following + 1] = txn
-        following = after(following + 1)
-    return replace(counter, next=following, cut=last, unsettled=unsettled), made
+        unsettled[next_number + 1] = txn
+        next_number = after(next_number + 1)
+    return replace(counter, next=next_number, cut=last_cut, unsettled=unsettled), new_cuts
 
 
 def snapshot_of(counter: Counter, timestamp: Timestamp, next_cut: Entry, ended: Collection[int]) -> Snapshot:
@@ -167,9 +167,9 @@ def continued(ours: Counter, theirs: Counter, *, replaces: bool) -> Counter:
     """
     if ours.origin == theirs.origin and ours.next >= theirs.next:
         return ours
-    beyond = _ordinary(theirs.next + LEAP)
-    following = max(ours.next, beyond)
-    lead = (beyond - ours.next) % EPOCH
-    takes_theirs = lead < _NEAR or (replaces and lead <= EPOCH - _NEAR)
-    following += ((beyond if takes_theirs else ours.next) - following) % EPOCH
-    return replace(ours, next=following, oldest=max(ours.oldest, beyond))
+    past_theirs = _skip_special_xids(theirs.next + LEAP)
+    next_number = max(ours.next, past_theirs)
+    lead = (past_theirs - ours.next) % EPOCH
+    takes_theirs = lead < _ORDER_PRESERVING_JUMP or (replaces and lead <= EPOCH - _ORDER_PRESERVING_JUMP)
+    next_number += ((past_theirs if takes_theirs else ours.next) - next_number) % EPOCH
+    return replace(ours, next=next_number, oldest=max(ours.oldest, past_theirs))

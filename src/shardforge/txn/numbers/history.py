@@ -26,7 +26,7 @@ from shardforge.txn.point_reads import versions_at
 ENTRIES_A_READ: Final = limits.declare(__name__, "ENTRIES_A_READ", 16, small=1)
 
 
-async def begin_numbers(transaction: Transaction) -> None:
+async def create_counter(transaction: Transaction) -> None:
     """Create a new cluster's counter, in the transaction that creates its catalog."""
     if (await transaction.claim(COUNTER_KEY))[1] is None:
         store(transaction, Counter(transaction.coordinator.oracle.last))
@@ -73,7 +73,7 @@ async def up_to_cut(reader: Transaction, timestamp: int) -> list[Entry]:
     found: list[Entry] = []
     start = rules.history_key(timestamp)
     while page := await _page(reader, start, ENTRIES_A_READ):
-        cuts = [place for place, entry in enumerate(page) if entry.is_cut]
+        cuts = [index for index, entry in enumerate(page) if entry.is_cut]
         if cuts:
             return found + page[: cuts[-1] + 1]
         found += page
@@ -128,10 +128,10 @@ async def thin(count: int, horizon: Timestamp, below: int, transaction: Transact
     highest = max((entry.number for entry in page), default=0)
     if len(page) < count or page[-1].timestamp > horizon or highest >= below:
         return False
-    kept = max((entry for entry in page if entry.is_cut), default=None)
+    last_cut = max((entry for entry in page if entry.is_cut), default=None)
     aborted = transaction.scan(rules.aborted_key(0), rules.aborted_key(highest))
     keys = [key async for chunk in aborted for key, _ in chunk]
-    await _remove(transaction, keys + [entry.key for entry in page if entry != kept])
+    await _remove(transaction, keys + [entry.key for entry in page if entry != last_cut])
     counter = await locked_counter(transaction)
     store(transaction, replace(counter, oldest=max(counter.oldest, highest), thinned=page[-1].timestamp))
     return True

@@ -31,11 +31,11 @@ from shardforge.txn.numbers.counter import COUNTER_KEY, Counter, Entry, Snapshot
 
 SETTLE_SECONDS: Final = 0.25
 THIN_SECONDS: Final = 600.0
-KEPT_US: Final = 24 * 3600 * 1_000_000
-KEPT_NUMBERS: Final = 1_000_000
+EXACT_HISTORY_US: Final = 24 * 3600 * 1_000_000
+EXACT_HISTORY_NUMBERS: Final = 1_000_000
 """The history stays exact for the last day, and for at least this many numbers."""
-THINNED_TOGETHER: Final = 400
-_MAY_PASS: Final = ("40001", "40003", "57P01")
+THIN_BATCH_ENTRIES: Final = 400
+_TRANSIENT_SQLSTATES: Final = ("40001", "40003", "57P01")
 """Errors that concern the controller's process rather than the caller. They are reported as 57P03 instead."""
 
 
@@ -54,7 +54,7 @@ class NumberService:
         self._coordinator = coordinator
         self._clock = clock
         self._waiting: tuple[_Batch, asyncio.Task[Counter]] | None = None
-        self._writing = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._has_work = asyncio.Event()
         calls.answer(ASSIGN, partial(self._answer, self._assign))
         calls.answer(ENTRIES, partial(self._answer, self._entries))
@@ -62,19 +62,19 @@ class NumberService:
         calls.answer(SNAPSHOT, partial(self._answer, self._snapshot))
         calls.answer(STATUS, partial(self._answer, self._status))
 
-    async def _answer[A, R](self, handler: Callable[[A], Awaitable[R]], question: A) -> R:
+    async def _answer[A, R](self, handler: Callable[[A], Awaitable[R]], request: A) -> R:
         try:
             self._coordinator.membership.check()
-            return await handler(question)
+            return await handler(request)
         except DatabaseError as error:
-            if error.sqlstate not in _MAY_PASS:
+            if error.sqlstate not in _TRANSIENT_SQLSTATES:
                 raise
             raise _interrupted() from error
 
     async def _counter(self) -> Counter | None:
         return counter_of(await self._coordinator.read_latest(COUNTER_KEY))
 
-    async def _made_counter(self) -> Counter:
+    async def _ensure_counter(self) -> Counter:
         return await self._counter() or await self._advance(Timestamp(0))
 
     # ---- new numbers -----------------------------------------------------------------------------
@@ -96,18 +96,18 @@ class NumberService:
         async def write(transaction: Transaction) -> Counter:
             before = await history.locked_counter(transaction)
             cuts = sorted(cut for cut in batch.cuts if cut > before.cut)
-            counter, made = rules.advanced(before, cuts[:1] + cuts[-1:], batch.txns)
-            history.store(transaction, counter, made)
+            counter, new_cuts = rules.advanced(before, cuts[:1] + cuts[-1:], batch.txns)
+            history.store(transaction, counter, new_cuts)
             return counter
 
-        async with self._writing:
+        async with self._write_lock:
             self._waiting = None
             try:
                 return await transact(self._coordinator, write)
             finally:
                 self._has_work.set()
 
-    async def _cut_behind(self, timestamp: Timestamp) -> Counter:
+    async def _ensure_cut(self, timestamp: Timestamp) -> Counter:
         counter = await self._counter()
         return counter if counter is not None and counter.cut >= timestamp else await self._advance(timestamp)
 
@@ -125,20 +125,20 @@ class NumberService:
         return found
 
     async def _next(self, timestamp: Timestamp) -> int:
-        return (await self._cut_behind(timestamp)).next
+        return (await self._ensure_cut(timestamp)).next
 
     # ---- outcomes --------------------------------------------------------------------------------
 
     async def _snapshot(self, timestamp: Timestamp) -> Snapshot:
-        async def read_then(reader: Transaction) -> tuple[Counter | None, Collection[int]]:
+        async def read_at_snapshot(reader: Transaction) -> tuple[Counter | None, Collection[int]]:
             reader.snapshots.pin(timestamp)
             reader.snapshot = timestamp
             counter = counter_of(await reader.get(COUNTER_KEY))
             return counter, () if counter is None else await history.commits_among(reader, counter.unsettled)
 
-        now = await self._cut_behind(timestamp)
-        then, committed = await transact(self._coordinator, read_then)
-        if then is None or not then.is_whole or then.floor != now.floor:
+        current = await self._ensure_cut(timestamp)
+        then, committed = await transact(self._coordinator, read_at_snapshot)
+        if then is None or not then.is_whole or then.floor != current.floor:
             return rules.NOTHING_ENDED
         statuses = await self._statuses({n: txn for n, txn in then.unsettled.items() if n not in committed})
         aborted = [number for number, status in statuses.items() if status is Status.ABORTED]
@@ -146,7 +146,7 @@ class NumberService:
         return rules.snapshot_of(then, timestamp, min(entry for entry in later if entry.is_cut), {*committed, *aborted})
 
     async def _status(self, number: int) -> Status:
-        counter = await self._made_counter()
+        counter = await self._ensure_counter()
         if number >= counter.next:
             return Status.FUTURE
         return (await self._statuses({number: counter.unsettled.get(number)}))[number]
@@ -169,10 +169,10 @@ class NumberService:
                     found[number] = Status.FORGOTTEN if number < counter.oldest else Status.COMMITTED
             return found
 
-        ended = await self._ended([txn for txn in txns.values() if txn is not None])
+        ended = await self._ended_among([txn for txn in txns.values() if txn is not None])
         return await transact(self._coordinator, read) if txns else {}
 
-    async def _ended(self, txns: Collection[TxnId]) -> set[TxnId]:
+    async def _ended_among(self, txns: Collection[TxnId]) -> set[TxnId]:
         """Return those of `txns` that have ended. Such a transaction has aborted unless the next snapshot sees its
         commit.
 
@@ -192,8 +192,8 @@ class NumberService:
             listed = await membership.calls.to_process(owner, RUNNING, None)
             running[owner] = set(listed)
 
-        if asked := [coordinator.tasks.spawn(ask(owner)) for owner in owners if owner not in running]:
-            await asyncio.wait(asked)
+        if tasks := [coordinator.tasks.spawn(ask(owner)) for owner in owners if owner not in running]:
+            await asyncio.wait(tasks)
         return {txn for txn in txns if incarnation_of(txn) in running and txn not in running[incarnation_of(txn)]}
 
     # ---- jobs ------------------------------------------------------------------------------------
@@ -203,13 +203,13 @@ class NumberService:
 
         Requires: the catalog exists, since a new cluster's counter is created with it.
         """
-        thin = partial(self.thin, KEPT_US, KEPT_NUMBERS, THINNED_TOGETHER)
+        thin = partial(self.thin, EXACT_HISTORY_US, EXACT_HISTORY_NUMBERS, THIN_BATCH_ENTRIES)
         return [
-            Job("transaction ids", Lifetime.CONTROLLER, self._settle, self._due, at_once=True),
+            Job("transaction ids", Lifetime.CONTROLLER, self._settle, self._wait_for_work, at_once=True),
             Job("old transaction ids", Lifetime.CONTROLLER, thin, THIN_SECONDS),
         ]
 
-    async def _due(self) -> None:
+    async def _wait_for_work(self) -> None:
         await self._has_work.wait()
         await self._clock.sleep(SETTLE_SECONDS)
 
@@ -227,15 +227,15 @@ class NumberService:
         counter = await self._counter()
         if counter is None or not counter.is_whole:
             self._has_work.set()
-            await self._outlast_timed()
+            await self._finish_timed_numbers()
         if counter is not None and counter.unsettled:
             self._has_work.set()
-            ended = await self._ended(counter.unsettled.values())
+            ended = await self._ended_among(counter.unsettled.values())
             commits, aborted = await transact(coordinator, read)
             if commits or aborted:
                 await transact(coordinator, partial(history.settle, commits, aborted))
 
-    async def _outlast_timed(self) -> None:
+    async def _finish_timed_numbers(self) -> None:
         """Set `is_whole` once no transaction with a timestamp-derived number is running.
 
         No such transaction can start after the counter exists.
@@ -244,7 +244,7 @@ class NumberService:
         async def write(transaction: Transaction) -> None:
             history.store(transaction, replace(await history.locked_counter(transaction), is_whole=True))
 
-        await self._made_counter()
+        await self._ensure_counter()
         others = await self._coordinator.membership.calls.everywhere(HAS_TIMED, None)
         if not any(others.values()):
             await self._coordinator.oracle.reach(INFINITY)

@@ -74,7 +74,7 @@ def row_of(descriptor: ShardDescriptor) -> ShardRow:
     return ShardRow(descriptor.id, descriptor.span, descriptor.epoch)
 
 
-def kept_sticky(row: ShardRow, before: ShardRow | None) -> ShardRow:
+def carry_sticky(row: ShardRow, before: ShardRow | None) -> ShardRow:
     """Return `row` with the sticky flag carried over from the row that it replaces."""
     return msgspec.structs.replace(row, sticky=True) if before and before.sticky else row
 
@@ -102,16 +102,16 @@ def existing(rows: Mapping[ShardId, ShardRow], known: Iterable[ShardDescriptor])
     A remote parent that was split keeps its old span, including the child's keys, until it reports its new descriptor.
     Likewise, two merged shards count as separate until then.
     """
-    told = {descriptor.id: descriptor for descriptor in known}
-    found = {shard: told[shard] for shard in told.keys() - rows.keys()}
+    reported = {descriptor.id: descriptor for descriptor in known}
+    found = {shard: reported[shard] for shard in reported.keys() - rows.keys()}
     for row in rows.values():
-        if row.ended or ended(row, told.get(row.heir)):
+        if row.ended or ended(row, reported.get(row.heir)):
             continue
         if row.parent == NOBODY:
-            found[row.id] = told.get(row.id) or descriptor_of(row)
+            found[row.id] = reported.get(row.id) or descriptor_of(row)
     for row in rows.values():
         if row.parent != NOBODY and born(row, found.get(row.parent)):
-            found[row.id] = told.get(row.id) or descriptor_of(row)
+            found[row.id] = reported.get(row.id) or descriptor_of(row)
     return list(found.values())
 
 

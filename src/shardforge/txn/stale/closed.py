@@ -37,9 +37,9 @@ class Closed(msgspec.Struct, frozen=True, array_like=True):
 async def closed_now(services: ShardServices) -> Closed:
     """Ask the leaders of all shards to close the newest timestamp that they can. Raises 57P03."""
     last = await services.oracle.refresh()
-    answers = await services.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Close(last, wait=False))
-    timestamp = min(closed.timestamp for _, closed in answers)
-    return Closed(timestamp, {shard.id: closed.index for shard, closed in answers}, last)
+    responses = await services.client.ask_over([(KEY_SPACE_START, KEY_SPACE_END)], Close(last, wait=False))
+    timestamp = min(closed.timestamp for _, closed in responses)
+    return Closed(timestamp, {shard.id: closed.index for shard, closed in responses}, last)
 
 
 class _Heard(NamedTuple):
@@ -52,7 +52,7 @@ class ClosedTimestamps:
 
     def __init__(self) -> None:
         self._offers: list[Closed] = []
-        self._heard: list[_Heard] = []
+        self._requests: list[_Heard] = []
         self._usable = Timestamp(0)
         self.timeline = Timeline()
         """Converts the offers' timestamps to wall-clock times."""
@@ -65,7 +65,7 @@ class ClosedTimestamps:
         """Record a timestamp that the leaders closed in response to a request sent at `asked_us`."""
         if closed.timestamp:
             self._offers = [*_thinned(self._offers), closed]
-            self._heard = [*_thinned(self._heard), _Heard(closed.last, asked_us)]
+            self._requests = [*_thinned(self._requests), _Heard(closed.last, asked_us)]
 
     @property
     def waiting(self) -> bool:
@@ -80,18 +80,18 @@ class ClosedTimestamps:
                 self._usable = max(self._usable, *(closed.timestamp for closed in found))
                 del self._offers[: position + 1]
                 break
-        for heard in [heard for heard in self._heard if heard.last <= self._usable]:
+        for heard in [heard for heard in self._requests if heard.last <= self._usable]:
             self.asked_us = max(self.asked_us, heard.asked_us)
-            self._heard.remove(heard)
+            self._requests.remove(heard)
         return self._usable
 
 
-def _thinned[T](kept: list[T]) -> list[T]:
+def _thinned[T](items: list[T]) -> list[T]:
     """Drop every second item from a full list.
 
     Dropping the oldest instead could leave a lagging node without any offer that it can serve.
     """
-    return kept[1::2] if len(kept) >= OFFERS_MAX else kept
+    return items[1::2] if len(items) >= OFFERS_MAX else items
 
 
 def _holds(applied: Mapping[ShardId, int], closed: Closed) -> bool:

@@ -106,15 +106,15 @@ class _ReplicaScan(Scan):
         self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool, onward: Onward | None
     ) -> None:
         super().__init__(spans, most, reverse)
-        self._onward = onward
+        self._skip_to = onward
         self._reader = reader
         self._timestamp = Timestamp(0)
-        self._number, self._start, self._end, self._left = -1, b"", b"", 0
+        self._number, self._start, self._end, self._rows_left = -1, b"", b"", 0
         """The index of the current span, the bounds of its unread part, and its remaining row limit."""
 
     async def next(self, goal: int) -> Chunk | None:
         self._timestamp = self._timestamp or await self._reader.read_timestamp()
-        versions = VersionScan(self._timestamp, self.reverse, self._onward)
+        versions = VersionScan(self._timestamp, self.reverse, self._skip_to)
         found: Chunk = []
         self.numbers = []
         while len(found) < goal and not (found and versions.is_due):
@@ -122,10 +122,10 @@ class _ReplicaScan(Scan):
             if versions.is_due:
                 versions.looked = versions.size = 0
                 await yield_now()
-            if self._left and self._start < self._end:
-                found += self._read(versions, min(goal - len(found), self._left))
+            if self._rows_left and self._start < self._end:
+                found += self._read(versions, min(goal - len(found), self._rows_left))
             elif self._number + 1 < len(self.spans):
-                self._number, self._left = self._number + 1, self.most
+                self._number, self._rows_left = self._number + 1, self.most
                 self._start, self._end = self.spans[self._number]
                 versions.looked += SEEK_STEPS
             else:
@@ -142,7 +142,7 @@ class _ReplicaScan(Scan):
         except DamageError as error:
             raise being_replaced(shard) from error
         self._start, self._end = (self._start, versions.end) if self.reverse else (versions.start, self._end)
-        self._left -= len(rows)
+        self._rows_left -= len(rows)
         self.numbers += [self._number] * len(rows)
         return rows
 

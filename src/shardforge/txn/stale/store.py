@@ -128,22 +128,22 @@ class StaleStore:
             and (age_us_max is None or self.age_us <= age_us_max)
         )
 
-    async def wait_ready(self, age_us_max: int | None, least: int = 1) -> bool:
+    async def wait_ready(self, age_us_max: int | None, min_timestamp: int = 1) -> bool:
         """Like `ready`, but wait up to `WAIT_SECONDS` while requesting newer closed timestamps from the leaders."""
         self.wanted()
-        if self.ready(age_us_max, least):
+        if self.ready(age_us_max, min_timestamp):
             return True
         # This needs its own task, because a connection's coroutine does not support timeouts.
-        return await spawn(self._ready_in_time(age_us_max, least))
+        return await spawn(self._ready_in_time(age_us_max, min_timestamp))
 
-    async def _ready_in_time(self, age_us_max: int | None, least: int) -> bool:
+    async def _ready_in_time(self, age_us_max: int | None, min_timestamp: int) -> bool:
         try:
-            await asyncio.wait_for(self._become_ready(age_us_max, least), WAIT_SECONDS)
+            await asyncio.wait_for(self._become_ready(age_us_max, min_timestamp), WAIT_SECONDS)
         except TimeoutError:
             return False
         return True
 
-    async def _become_ready(self, age_us_max: int | None, least: int) -> None:
-        while not self.ready(age_us_max, least):
+    async def _become_ready(self, age_us_max: int | None, min_timestamp: int) -> None:
+        while not self.ready(age_us_max, min_timestamp):
             self.wanted()
             await self.host.heard()

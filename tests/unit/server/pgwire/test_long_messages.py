@@ -157,7 +157,7 @@ async def test_one_message_at_a_time_is_admitted_by_measurement(node: Node, *, m
 @given_by(with_node)
 async def test_more_messages_than_are_cut_at_a_time_are_all_answered(node: Node) -> None:
     async with await Wire.connect(node) as client:
-        assert "D 1" in await client.ask(FLUSH * (3 * frontend.CUT_MAX), query("SELECT 1"))
+        assert "D 1" in await client.ask(FLUSH * (3 * frontend.SPLIT_MESSAGES_MAX), query("SELECT 1"))
 
 
 @given_by(with_node)

@@ -84,7 +84,7 @@ async def entries(session: Session) -> list[tuple[bytes, bytes]]:
     [(oid,)] = await run(session, "SELECT 't'::regclass::oid")
     store, table = session.instance.catalog, session.catalog.table_by_id(oid)
     space, reading = IndexSpace(table, table.indexes[-1]), store.coordinator.begin(by_workers.Isolation.READ_COMMITTED)
-    place = space.columns_at()
+    place = space.columns_offset()
     found = [
         (key[: place - 4] + key[place:], row) async for chunk in reading.scan_spans(space.whole()) for key, row in chunk
     ]

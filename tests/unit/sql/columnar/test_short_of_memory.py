@@ -36,7 +36,7 @@ async def test_a_result_that_is_being_read_counts_and_may_leave_no_room_for_anot
         assert await run(other, "SELECT max(n) FROM t") == [(ROWS,)]
         goes_on.set()
         assert await reading == await run(other, SORTED) == wanted
-        assert node.telemetry.columnar_refused_for == {database.LACKS_MEMORY: 1}
+        assert node.telemetry.columnar_refused_for == {database.OUT_OF_MEMORY: 1}
         assert budget.usage()["columns"] == at_rest
 
 
@@ -47,7 +47,7 @@ async def test_rows_answer_when_duckdb_runs_out_of_memory(monkeypatch):
         session = session_of(node)
         await run(session, TABLE)
         assert await run(session, "SELECT max(n) FROM t") == [(ROWS,)]
-        assert node.telemetry.columnar_refused_for == {database.LACKS_MEMORY: 1}
+        assert node.telemetry.columnar_refused_for == {database.OUT_OF_MEMORY: 1}
 
 
 async def test_columns_give_way_to_vectors():

@@ -71,7 +71,7 @@ def test_stored_keys_keep_the_dotted_capital_i() -> None:
 def test_characters_of_a_later_unicode_are_no_letters() -> None:
     text = "é\ua7cbe\u0301"
     assert letters.lower(text) == text
-    assert letters.without_newer(text) == "é\uffffe\u0301"
+    assert letters.mask_unassigned(text) == "é\uffffe\u0301"
     assert list(pg_trgm.words_of(text)) == ["é", "e"]
     assert [token.text for token in textsearch_parser.tokens(text)] == ["é", "\ua7cb", "e\u0301"]
     assert normalization.normalize(text, "NFC") == "é\ua7cbé"

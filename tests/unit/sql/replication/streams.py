@@ -51,7 +51,7 @@ async def sent(port, client, *, confirm=0, **how):
                 elif message[pgoutput.DATA_HEADER] == pgoutput.COMMIT:
                     found.append(Sent(pgoutput.read_commit(message)[0], rows))
                     rows = []
-                elif message[pgoutput.DATA_HEADER] in pgoutput.OF_ROWS:
+                elif message[pgoutput.DATA_HEADER] in pgoutput.ROW_CHANGE_KINDS:
                     rows.append((pgoutput.read_data_header(message)[0], message[pgoutput.DATA_HEADER :]))
         consumer.send(pgoutput.status(confirm, confirm, 0, answer=False))
     await eventually(lambda: client.fetchval("SELECT bool_or(active) FROM pg_replication_slots"), False)

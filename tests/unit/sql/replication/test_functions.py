@@ -50,7 +50,7 @@ def told(rows):
 
     def word(row):
         kind = row["data"][0]
-        if kind in pgoutput.OF_ROWS:
+        if kind in pgoutput.ROW_CHANGE_KINDS:
             change = pgoutput.read_change(streamed(row))
             return chr(kind) + (change.new or change.old)[0]
         return pgoutput.read_emitted(streamed(row))[3].decode() if kind == pgoutput.MESSAGE else chr(kind)
@@ -73,7 +73,7 @@ async def test_peek_shows_what_a_stream_sends_and_get_consumes_whole_transaction
         rows, stream = await read(client, "peek"), await sent(both.port, client)
         assert told(rows) == "B R I1 C B I2 C B I3 C B I4 C"
         assert [[(lsn, data)] for lsn, _, data in rows if data[0] == pgoutput.INSERT] == [one.rows for one in stream]
-        assert {row["xid"] for row in rows[:4]} == {pgoutput.read_number(streamed(rows[0]))}
+        assert {row["xid"] for row in rows[:4]} == {pgoutput.read_xid(streamed(rows[0]))}
         assert await read(await both.connect_to_leader(), "peek") == rows
         assert await read(client, "get", last=1) == []
         assert told(await read(client, "peek", enough=5)) == "B R I1 C B I2 C"
@@ -180,7 +180,7 @@ async def test_at_each_message_a_consumer_has_the_rows_that_its_writer_saw():
         for row in await read(client, "get"):
             if row["data"][0] == pgoutput.MESSAGE:
                 copies.append(dict(copy))
-            elif row["data"][0] in pgoutput.OF_ROWS:
+            elif row["data"][0] in pgoutput.ROW_CHANGE_KINDS:
                 kind, _, old, new = pgoutput.read_change(streamed(row))
                 if kind != pgoutput.INSERT:
                     del copy[(old or new)[0]]

@@ -51,7 +51,7 @@ def test_no_size_of_a_row_without_room_confirms_its_transaction(monkeypatch):
     monkeypatch.setattr(row_positions, "RESTARTS_MAX", 4)
     count, commit = Positions(Slot("s", 1, NOW, NOW)), NOW + 3
     ends = [count.take(commit, size) + size for size in [50, 90, 70] + [60] * 20]
-    assert all(count.meant_by(end) < commit for end in ends)
+    assert all(count.resolve_confirmation(end) < commit for end in ends)
 
 
 async def test_a_consumer_that_resumes_at_a_shared_position_finds_no_row_there(both, monkeypatch):
@@ -110,7 +110,7 @@ def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, 
         history[commit] = numbered(count, commit, chance.choice((1, 3, 50, 700)))
         assert previous not in history[commit][:-1] or previous == history[commit][-1]
         assert max(history[commit]) + 1 < commit
-        assert count.meant_by(max(history[commit]) + SIZE + 1) < commit
+        assert count.resolve_confirmation(max(history[commit]) + SIZE + 1) < commit
         if chance.random() < 0.2:
             confirmed = chance.randint(slot.confirmed, commit)
             kept, numbering = count.restart(confirmed, commit)

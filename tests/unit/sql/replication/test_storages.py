@@ -77,7 +77,7 @@ async def told(client):
         elif data[0] == pgoutput.TRUNCATE:
             oids, restart = pgoutput.read_truncate(message)
             found.append(" ".join(["T", *map(names.get, oids), *["restart"] * restart]))
-        elif data[0] in pgoutput.OF_ROWS:
+        elif data[0] in pgoutput.ROW_CHANGE_KINDS:
             kind, oid, old, new = pgoutput.read_change(message)
             found.append(" ".join([chr(kind), names[oid], *([f"[{old[0]}]"] if old else []), *filter(None, new or ())]))
     return ", ".join(found)

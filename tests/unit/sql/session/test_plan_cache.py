@@ -14,7 +14,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.constants import filled, lift, trimmed
 from shardforge.sql.parse.list_lengths import gathered_parameters, padded
-from shardforge.sql.parse.repetitions import with_usual_counts
+from shardforge.sql.parse.repetitions import with_padded_runs
 from shardforge.sql.plan.explain import Audience
 from shardforge.sql.types import oids
 from tests.inprocess import MEMORY, failure, run, run_prepared, run_script, running_node, session_of
@@ -286,4 +286,4 @@ async def test_batches_of_about_one_size_share_a_plan(node, form, least):
     ids=range(12),
 )
 def test_only_whole_parts_are_repeated(text, last):
-    assert filled(*with_usual_counts(*lift(text))) == text.replace(last, last * 4)
+    assert filled(*with_padded_runs(*lift(text))) == text.replace(last, last * 4)

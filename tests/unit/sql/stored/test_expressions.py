@@ -128,7 +128,7 @@ async def test_an_expression_that_no_longer_binds_stays_and_can_be_dropped(sessi
         lost = replace(table.checks[0], expression="(pg_catalog.routine_999999_23(a) > 0)")
         await Ddl(begin_ddl(session)).revise(table, checks=(lost,))
         await session.commit()
-    await until(lambda: has_bindings(session.instance.catalog.tables_by(table.id)[0].columns[0].default))
+    await until(lambda: has_bindings(session.instance.catalog.tables_with_oid(table.id)[0].columns[0].default))
     assert former_objects(session) == ["t"]
     await run(session, "ALTER TABLE t DROP CONSTRAINT lost")
     assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING a") == [(1,)]

@@ -62,14 +62,14 @@ def arbiters_of(
                 return {index.id: (index, ())}
         raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
     elements = [_element(scope, table, item["IndexElem"], infer.get("location", 0)) for item in infer["indexElems"]]
-    wanted: list[Expression] = []
+    conditions: list[Expression] = []
     if "whereClause" in infer:
-        wanted = conjuncts(bind_condition(scope, infer["whereClause"], "index_predicate", "WHERE"))
+        conditions = conjuncts(bind_condition(scope, infer["whereClause"], "index_predicate", "WHERE"))
     found: dict[int, Arbiter] = {}
     for index in table.indexes:
         if index.admits_once and index.state in ("public", "newer") and index.name:
             fits = _has_elements(scope, table, index, elements, ids)
-            assumptions = _implied(scope, table, index, wanted, ids) if fits else None
+            assumptions = _implying_assumptions(scope, table, index, conditions, ids) if fits else None
             if assumptions is not None:
                 found[index.id] = (index, assumptions)
     if not found and not scope.shared.env.defines:  # restoring a dump creates routines before indexes
@@ -112,48 +112,48 @@ def _has_elements(scope: Scope, table: Table, index: Index, elements: list[_Elem
         )
 
     return all(any(key == element.key for element in elements) for key in keys) and all(
-        any(fits(element, *own) for own in zip(index.columns, keys, strict=True)) for element in elements
+        any(fits(element, *pair) for pair in zip(index.columns, keys, strict=True)) for element in elements
     )
 
 
 def _collation(table: Table, key: int | Expression, ids: dict[int, ColumnId]) -> str:
     """The collation that an index column inherits from its column, or from the columns of its expression."""
-    used = {key} if isinstance(key, int) else {own for own, column in ids.items() if column in references(key)}
+    used = {key} if isinstance(key, int) else {attnum for attnum, column in ids.items() if column in references(key)}
     named = {column.collation for column in table.columns if column.id in used and column.collation}
     return named.pop() if len(named) == 1 else "default"
 
 
-def _implied(
-    scope: Scope, table: Table, index: Index, wanted: list[Expression], ids: dict[int, ColumnId]
+def _implying_assumptions(
+    scope: Scope, table: Table, index: Index, conditions: list[Expression], ids: dict[int, ColumnId]
 ) -> tuple[tuple[Param, Const], ...] | None:
-    """The parameter values under which `wanted` implies the index's predicate; None if it never does."""
+    """The parameter values under which `conditions` implies the index's predicate; None if it never does."""
     if index.predicate is None:
         return ()
     predicate = bind_stored_condition(scope.shared, index.predicate, table, ids, "index_predicate")
     assumed: list[tuple[Param, Const]] = []
     for part in conjuncts(predicate):
-        if wanted and implies(BoolOp("and", tuple(wanted)), part):
+        if conditions and implies(BoolOp("and", tuple(conditions)), part):
             continue
-        likely = next((found for other in wanted if (found := _assumptions(other, part)) is not None), None)
-        if likely is None:
+        assumptions = next((found for other in conditions if (found := _assumptions(other, part)) is not None), None)
+        if assumptions is None:
             return None
-        assumed += likely
+        assumed += assumptions
     return tuple(assumed)
 
 
-def _assumptions(wanted: Any, part: Any) -> list[tuple[Param, Const]] | None:
-    """The parameter values under which `wanted` equals `part`. None if no values make them equal."""
-    if isinstance(part, Const) and not isinstance(wanted, Const) and getattr(wanted, "type", 0) == part.type:
-        below = wanted
-        while isinstance(below, Relabel):  # as in `$1::varchar`, for a column whose values compare as text
-            below = below.arg
-        return [(below, part)] if isinstance(below, Param) else None
-    if isinstance(wanted, tuple) and isinstance(part, tuple) and len(wanted) == len(part):
-        pairs = list(zip(wanted, part, strict=True))
-    elif type(wanted) is type(part) and (names := field_names(type(wanted))) is not None:
-        pairs = [(getattr(wanted, name), getattr(part, name)) for name in names]
+def _assumptions(condition: Any, part: Any) -> list[tuple[Param, Const]] | None:
+    """The parameter values under which `condition` equals `part`. None if no values make them equal."""
+    if isinstance(part, Const) and not isinstance(condition, Const) and getattr(condition, "type", 0) == part.type:
+        unwrapped = condition
+        while isinstance(unwrapped, Relabel):  # as in `$1::varchar`, for a column whose values compare as text
+            unwrapped = unwrapped.arg
+        return [(unwrapped, part)] if isinstance(unwrapped, Param) else None
+    if isinstance(condition, tuple) and isinstance(part, tuple) and len(condition) == len(part):
+        pairs = list(zip(condition, part, strict=True))
+    elif type(condition) is type(part) and (names := field_names(type(condition))) is not None:
+        pairs = [(getattr(condition, name), getattr(part, name)) for name in names]
     else:
-        return [] if wanted == part else None
+        return [] if condition == part else None
     found: list[tuple[Param, Const]] = []
     for pair in pairs:
         inner = _assumptions(*pair)

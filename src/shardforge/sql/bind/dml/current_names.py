@@ -34,8 +34,8 @@ _CLAUSES: Final = (
 def with_current_names(catalog: CatalogSnapshot, path: Sequence[str], node: Node) -> Node:
     """A copy of an unwrapped statement node with current names. Its expression nodes keep their identity."""
     definition = definition_of(node)
-    is_due = definition.has_bindings and "relation" in node and _DONE not in node
-    relation = relation_of(catalog, node["relation"], path) if is_due else None
+    needs_renaming = definition.has_bindings and "relation" in node and _DONE not in node
+    relation = relation_of(catalog, node["relation"], path) if needs_renaming else None
     if not isinstance(relation, Table | View):
         return node
 
@@ -43,7 +43,7 @@ def with_current_names(catalog: CatalogSnapshot, path: Sequence[str], node: Node
         if "name" in part:
             return _written(catalog, definition, relation, part)
         if "conname" in part and isinstance(relation, Table):
-            return {**part, "conname": _constraint(definition, relation, part["conname"])}
+            return {**part, "conname": _current_constraint_name(definition, relation, part["conname"])}
         below = {key: part[key] for key in _CLAUSES if key in part}
         return part | {
             key: list(map(visit, one)) if isinstance(one, list) else visit(one) for key, one in below.items()
@@ -66,7 +66,7 @@ def _written(catalog: CatalogSnapshot, definition: Definition, relation: Table |
     return {**target, "name": column.name} | ({"indirection": steps} if steps else {})
 
 
-def _constraint(definition: Definition, table: Table, name: str) -> str:
+def _current_constraint_name(definition: Definition, table: Table, name: str) -> str:
     known = definition.recall(Sort.CONSTRAINT, (name,), (table.type_oid,))
     for index in table.indexes:
         if index.name == name if known is None else index.constraint_oid == known.oid:

@@ -113,13 +113,13 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
         raise unsupported("WHERE CURRENT OF on a view")
     cursor = (variables and variables.find([name], scope.shared.catalog)) or Const(name, oids.TEXT)
     tests = []
-    for place, part in enumerate(_key(table)):
+    for position, part in enumerate(_key(table)):
         if part in _SYSTEM:
             column = target.system_column(part, *_SYSTEM[part])
         else:
-            column = next(own for own in target.columns if own.name == part)
-        own = scope.use(column, scope, None)
-        args = (cursor, Const(table.id, oids.OID), Const(place, oids.INT4), Const(table.name, oids.TEXT))
-        key = Call(_KEY_OF, args, own.type, own.typmod, volatile="s", name="currtid2")
-        tests.append(make_operator(scope, ["="], own, key, None))
+            column = next(column_value for column_value in target.columns if column_value.name == part)
+        column_value = scope.use(column, scope, None)
+        args = (cursor, Const(table.id, oids.OID), Const(position, oids.INT4), Const(table.name, oids.TEXT))
+        key = Call(_KEY_OF, args, column_value.type, column_value.typmod, volatile="s", name="currtid2")
+        tests.append(make_operator(scope, ["="], column_value, key, None))
     return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))

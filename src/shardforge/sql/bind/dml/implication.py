@@ -28,7 +28,7 @@ _TESTS: Final[dict[str, Callable[[Any, Any], bool]]] = {
 _FLIPPED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _INTEGERS: Final = frozenset({oids.INT2, oids.INT4, oids.INT8})
 _ORDERED: Final = _INTEGERS | {oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ}
-_EQUATED: Final = _ORDERED | {oids.TEXT, oids.BOOL, oids.UUID}
+_EQUALITY_TYPES: Final = _ORDERED | {oids.TEXT, oids.BOOL, oids.UUID}
 """The types whose constants are tested for equality. Text is not in `_ORDERED`, as its order depends on a collation."""
 
 
@@ -52,8 +52,8 @@ def implies(given: Expression, wanted: Expression) -> bool:
     if given_op or wanted_op:
         return any(implies(given, part) for part in wanted_parts) or any(implies(part, wanted) for part in given_parts)
     if isinstance(wanted, NullTest):
-        return wanted.negated and not wanted.row and _needs_value(given, _bare(wanted.arg))
-    one, other = _bound(given), _bound(wanted)
+        return wanted.negated and not wanted.row and _is_strict_in(given, _without_relabels(wanted.arg))
+    one, other = _as_bound(given), _as_bound(wanted)
     return one is not None and other is not None and one.subject == other.subject and _narrower(one, other)
 
 
@@ -62,7 +62,7 @@ def _parts(condition: Expression) -> tuple[str, tuple[Expression, ...]]:
     if isinstance(condition, BoolOp) and condition.op != "not":
         return condition.op, condition.args
     if isinstance(condition, ScalarArrayOp):
-        array = _bare(condition.array)
+        array = _without_relabels(condition.array)
         items: tuple[Expression, ...] = array.elements if isinstance(array, ArrayExpr) else ()
         if isinstance(array, Const) and isinstance(array.value, Array):
             items = tuple(Const(value, element_of(array.type)) for value in array.value.elements)
@@ -72,22 +72,22 @@ def _parts(condition: Expression) -> tuple[str, tuple[Expression, ...]]:
     return "", ()
 
 
-def _bare(value: Expression) -> Expression:
+def _without_relabels(value: Expression) -> Expression:
     while isinstance(value, Relabel):
         value = value.arg
     return value
 
 
-def _needs_value(condition: Expression, subject: Expression) -> bool:
+def _is_strict_in(condition: Expression, subject: Expression) -> bool:
     """Whether the condition is NULL whenever `subject` is NULL."""
-    condition = _bare(condition)
+    condition = _without_relabels(condition)
     if condition == subject:
         return True
-    return isinstance(condition, Call) and condition.strict and any(_needs_value(a, subject) for a in condition.args)
+    return isinstance(condition, Call) and condition.strict and any(_is_strict_in(a, subject) for a in condition.args)
 
 
 @cache
-def _signs() -> dict[int, str]:
+def _operator_names() -> dict[int, str]:
     """The operator name of each btree comparison function, and of the negators of the equalities."""
     found: dict[int, str] = {}
     for member in pgdata.amops():
@@ -99,29 +99,29 @@ def _signs() -> dict[int, str]:
     return found
 
 
-def _bound(condition: Expression) -> _Bound | None:
-    if not isinstance(condition, Call) or condition.proc not in _signs():
+def _as_bound(condition: Expression) -> _Bound | None:
+    if not isinstance(condition, Call) or condition.proc not in _operator_names():
         return None
-    sign, (left, right) = _signs()[condition.proc], condition.args
+    sign, (left, right) = _operator_names()[condition.proc], condition.args
     if isinstance(left, Const):
         sign, left, right = _FLIPPED.get(sign, sign), right, left
     return _Bound(left, sign, right) if isinstance(right, Const) and right.value is not None else None
 
 
-def _narrower(given: _Bound, wanted: _Bound) -> bool:
-    """Whether every value that satisfies the comparison `given` also satisfies `wanted`."""
-    types = {given.constant.type, wanted.constant.type}
-    if given.sign == wanted.sign and given.constant == wanted.constant:
+def _narrower(premise: _Bound, conclusion: _Bound) -> bool:
+    """Whether every value that satisfies the comparison `premise` also satisfies `conclusion`."""
+    types = {premise.constant.type, conclusion.constant.type}
+    if premise.sign == conclusion.sign and premise.constant == conclusion.constant:
         return True
-    comparable = _EQUATED if {given.sign, wanted.sign} <= {"=", "<>"} else _ORDERED
+    comparable = _EQUALITY_TYPES if {premise.sign, conclusion.sign} <= {"=", "<>"} else _ORDERED
     if not types <= comparable or (len(types) > 1 and not types <= _INTEGERS):
         return False
-    key = sort_key(given.constant.type)
-    own, other = (bound.constant.value if key is None else key(bound.constant.value) for bound in (given, wanted))
-    if given.sign == "=":
-        return _TESTS[wanted.sign](own, other)
-    if wanted.sign == "<>":
-        return not _TESTS[given.sign](other, own)
-    if given.sign == "<>" or given.sign[0] != wanted.sign[0]:
+    key = sort_key(premise.constant.type)
+    own, other = (bound.constant.value if key is None else key(bound.constant.value) for bound in (premise, conclusion))
+    if premise.sign == "=":
+        return _TESTS[conclusion.sign](own, other)
+    if conclusion.sign == "<>":
+        return not _TESTS[premise.sign](other, own)
+    if premise.sign == "<>" or premise.sign[0] != conclusion.sign[0]:
         return False
-    return _TESTS[wanted.sign](own, other) or (own == other and "=" not in given.sign)
+    return _TESTS[conclusion.sign](own, other) or (own == other and "=" not in premise.sign)

@@ -69,11 +69,11 @@ from shardforge.sql.parse.long_values import LongValues
 from shardforge.sql.types import oids
 
 
-def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ()) -> Insert:
+def bind_insert(scope: Scope, node: Node, merge_source: Sequence[NamespaceEntry] = ()) -> Insert:
     """Bind an InsertStmt.
 
-    `scope` is a new query level. For the INSERT action of a MERGE it is the MERGE's level, and `beside` holds the MERGE
-    source's namespace entries, which RETURNING can reference.
+    `scope` is a new query level. For the INSERT action of a MERGE it is the MERGE's level, and `merge_source` holds the
+    MERGE source's namespace entries, which RETURNING can reference.
     """
     shared = scope.shared
     ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
@@ -83,14 +83,14 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ())
     with privileged():
         target = open_target(scope, node["relation"], "INSERT")
     table, alias = target.table, target.alias
-    targets, sites = _target_columns(scope, target.named, node)
-    source, columns, targets = _bind_source(scope, table, node, targets, sites)
+    targets, locations = _target_columns(scope, target.named, node)
+    source, columns, targets = _bind_source(scope, table, node, targets, locations)
     target.check_written((column.name for column in targets), "INSERT")
     if any("indirection" in item["ResTarget"] for item in node.get("cols", [])):
-        source, columns, targets = _whole_columns(scope, table, node["cols"], source, columns, targets)
-    given = {column.id for column in targets}
+        source, columns, targets = _assemble_columns(scope, table, node["cols"], source, columns, targets)
+    target_ids = {column.id for column in targets}
     with privileged():
-        target.note(scope, given, "a")
+        target.note(scope, target_ids, "a")
     row = new_row(shared, table)
     if "onConflictClause" in node and "returningClause" in node:
         row[XMAX] = shared.new_column()
@@ -98,7 +98,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ())
     for column in target.defaulted():
         if column.generated is not None and column.default is not None:
             _takes_default(scope, column, False, "")  # a view's default counts as an explicit value
-        filled = column.id in given and "copyDefaults" not in node
+        filled = column.id in target_ids and "copyDefaults" not in node
         if filled or column.dropped or column.generated is not None or column.hidden:
             continue
         default = bind_column_default(shared, table, column)
@@ -116,7 +116,7 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[NamespaceEntry] = ())
     expressions: tuple[Expression, ...] = ()
     if "returningClause" in node:
         new, old = target.shown(scope, open_returned(scope, table, alias, row)), None
-        scope.namespace = [*beside, new]
+        scope.namespace = [*merge_source, new]
         if conflict is not None and conflict.assignments and "old" in row_aliases(scope, node["returningClause"]):
             conflict, old = _with_old_row(scope, target, conflict, row)
         outputs, expressions = bind_returning(scope, node["returningClause"], old=old, new=new)
@@ -164,7 +164,7 @@ def _target_columns(scope: Scope, table: Table, node: Node) -> tuple[list[Column
         columns = [c for c in table.columns if not c.dropped and not c.hidden]
         return columns, [None] * len(columns)
     found: list[Column] = []
-    sites: list[int | None] = []
+    locations: list[int | None] = []
     for item in node["cols"]:
         entry = item["ResTarget"]
         location = entry.get("location", 0)
@@ -177,11 +177,11 @@ def _target_columns(scope: Scope, table: Table, node: Node) -> tuple[list[Column
         ):
             raise scope.shared.error(f'column "{column.name}" specified more than once', "42701", location)
         found.append(column)
-        sites.append(location)
-    return found, sites
+        locations.append(location)
+    return found, locations
 
 
-def _whole_columns(
+def _assemble_columns(
     scope: Scope, table: Table, entries: list[Node], source: Relation, given: tuple[ColumnId, ...], parts: list[Column]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     """Assemble columns that are assigned in parts, as in `a[1], a[2]`, starting from NULL."""
@@ -208,7 +208,7 @@ class _Values(NamedTuple):
 
 
 def _bind_source(
-    scope: Scope, table: Table, node: Node, targets: list[Column], sites: list[int | None]
+    scope: Scope, table: Table, node: Node, targets: list[Column], locations: list[int | None]
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     if "selectStmt" not in node:
         return ONE_ROW, (), []
@@ -221,23 +221,23 @@ def _bind_source(
     )
     if "valuesLists" in select and simple:
         lists = select["valuesLists"]
-        made = _from_long_values(scope, table, lists[0][NAME], node, targets, override) if NAME in lists[0] else None
-        return made or _from_values(scope, table, ordinary(scope, lists), node, targets, sites, override)
-    return _from_query(scope, table, select, node, targets, sites, override)
+        bulk = _from_long_values(scope, table, lists[0][NAME], node, targets, override) if NAME in lists[0] else None
+        return bulk or _from_values(scope, table, ordinary(scope, lists), node, targets, locations, override)
+    return _from_query(scope, table, select, node, targets, locations, override)
 
 
 def _check_width(
     scope: Scope,
     width: int,
     targets: list[Column],
-    sites: list[int | None],
-    extra: int | None,
+    locations: list[int | None],
+    extra_location: int | None,
     explicit: bool,
 ) -> None:
     if width > len(targets):
-        raise scope.shared.error("INSERT has more expressions than target columns", "42601", extra)
+        raise scope.shared.error("INSERT has more expressions than target columns", "42601", extra_location)
     if explicit and width < len(targets):
-        raise scope.shared.error("INSERT has more target columns than expressions", "42601", sites[width])
+        raise scope.shared.error("INSERT has more target columns than expressions", "42601", locations[width])
 
 
 def _written(scope: Scope, table: Table, targets: list[Column]) -> list[Column]:
@@ -269,38 +269,38 @@ def _from_values(
     lists: list[Node],
     node: Node,
     targets: list[Column],
-    sites: list[int | None],
+    locations: list[int | None],
     override: str,
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     values = _bind_value_rows(scope, lists)
     width = len(values.rows[0])
     extra = values.sites[0][len(targets)] if width > len(targets) else None
-    _check_width(scope, width, targets, sites, extra, "cols" in node)
+    _check_width(scope, width, targets, locations, extra, "cols" in node)
     targets = _written(scope, table, targets[:width])
     for offset, item in enumerate(node.get("cols", [])):
         steps = item["ResTarget"].get("indirection")
         if steps and any(row[offset] is None for row in each(values.rows)):
-            raise default_for_part(scope, steps, sites[offset])
-    kept: list[int] = []
+            raise default_for_part(scope, steps, locations[offset])
+    explicit_offsets: list[int] = []
     for offset, column in enumerate(targets):
         yield_point()
         parts = (row[offset] for row in each(values.rows))
         if _takes_default(scope, column, all(part is None for part in parts), override):
             continue
-        kept.append(offset)
+        explicit_offsets.append(offset)
     rows: list[tuple[Expression, ...]] = Pile()
-    for row, at in zip(values.rows, values.sites, strict=True):
+    for row, row_locations in zip(values.rows, values.sites, strict=True):
         yield_point()
-        made: list[Expression] = []
-        for offset in kept:
+        row_values: list[Expression] = []
+        for offset in explicit_offsets:
             column, part = targets[offset], row[offset]
             if part is None:
                 default = bind_column_default(scope.shared, table, column)
-                made.append(default or Const(None, column.type_oid, column.typmod))
+                row_values.append(default or Const(None, column.type_oid, column.typmod))
             else:
-                made.append(assign(scope, column, part, at[offset]))
-        rows.append(tuple(made))
-    chosen = [targets[offset] for offset in kept]
+                row_values.append(assign(scope, column, part, row_locations[offset]))
+        rows.append(tuple(row_values))
+    chosen = [targets[offset] for offset in explicit_offsets]
     ids = tuple(scope.shared.new_column() for _ in chosen)
     if scope.has_srf:
         scope.has_srf = False
@@ -357,7 +357,7 @@ def _from_query(
     select: Node,
     node: Node,
     targets: list[Column],
-    sites: list[int | None],
+    locations: list[int | None],
     override: str,
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     child = Scope(scope.shared, scope)
@@ -367,35 +367,35 @@ def _from_query(
         bound = bind_simple(child, select)
         visible = bound.visible()
         extra = visible[len(targets)].location if len(visible) > len(targets) else None
-        _check_width(scope, len(visible), targets, sites, extra, explicit)
+        _check_width(scope, len(visible), targets, locations, extra, explicit)
         for target, column in zip(visible, targets, strict=False):
             expression = target.expression
             if expression.type == oids.UNKNOWN and isinstance(expression, UNTYPED):
                 target.expression = assign(scope, column, expression, target.location)
-        places = [target.location for target in visible]
+        output_locations = [target.location for target in visible]
         query = finish(bound)
     else:
         query = bind_query(child, select)
-        _check_width(scope, len(query.outputs), targets, sites, None, explicit)
-        places = [None] * len(query.outputs)
+        _check_width(scope, len(query.outputs), targets, locations, None, explicit)
+        output_locations = [None] * len(query.outputs)
     targets = _written(scope, table, targets[: len(query.outputs)])
-    return _project(scope, query, targets, places, override)
+    return _project(scope, query, targets, output_locations, override)
 
 
 def _project(
-    scope: Scope, query: Query, targets: list[Column], places: list[int | None], override: str
+    scope: Scope, query: Query, targets: list[Column], locations: list[int | None], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]]:
     """Cast the query's output columns to the types of the target columns."""
     outputs: list[tuple[ColumnId, Expression]] = []
     chosen: list[Column] = []
     changed = False
-    for column, output, at in zip(targets, query.outputs, places, strict=True):
+    for column, output, at in zip(targets, query.outputs, locations, strict=True):
         if _takes_default(scope, column, False, override):
             continue
         reference = ColumnRef(output.column, output.type, output.typmod)
-        made = assign(scope, column, reference, at)
-        changed = changed or made is not reference
-        outputs.append((scope.shared.new_column(), made))
+        assigned = assign(scope, column, reference, at)
+        changed = changed or assigned is not reference
+        outputs.append((scope.shared.new_column(), assigned))
         chosen.append(column)
     if not changed and len(chosen) == len(query.outputs):
         return query.root, tuple(o.column for o in query.outputs), chosen

@@ -17,7 +17,7 @@ from shardforge.sql.bind.dispatch import binds
 from shardforge.sql.bind.dml.insert import bind_insert
 from shardforge.sql.bind.dml.returning import NEVER, bind_returning
 from shardforge.sql.bind.dml.update import all_columns, open_rows
-from shardforge.sql.bind.dml.view_targets import ChangeTarget, shown_rows, target_of, through_views
+from shardforge.sql.bind.dml.view_targets import ChangeTarget, filtered_by_views, target_of, through_views
 from shardforge.sql.bind.expressions.casts import bind_condition
 from shardforge.sql.bind.query.from_clause import bind_item, lookup_relation
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
@@ -74,22 +74,22 @@ def bind_merge(scope: Scope, node: Node) -> Merge:
     number, which = shared.new_cte(), shared.new_column()
     whens = []
     changes: list[_Change] = []
-    for place, clause in enumerate(clauses):
-        whens.append((sides.enter(clause), Const(place, oids.INT4)))
+    for position, clause in enumerate(clauses):
+        whens.append((sides.enter(clause), Const(position, oids.INT4)))
         if clause["commandType"] in _VERBS:
-            changes.append(sides.change(clause, Filter(CteScan(number, ()), _is(which, place))))
+            changes.append(sides.change(clause, Filter(CteScan(number, ()), _is_clause(which, position))))
     returning = changes[0].returning if changes else sides.returned(clauses[0], None)[0]
     merged = sides.joined({clause["matchKind"] for clause in clauses})
     kept = {column: shared.new_column() for column in (*columns_of(merged), which)}
-    passed = tuple((kept[column], ColumnRef(column, 0)) for column in columns_of(merged))
-    query = Project(merged, (*passed, (kept[which], Case(tuple(whens), None, oids.INT4))))
+    passthrough = tuple((kept[column], ColumnRef(column, 0)) for column in columns_of(merged))
+    query = Project(merged, (*passthrough, (kept[which], Case(tuple(whens), None, oids.INT4))))
     cte = Cte(number, "merged", wrap_with(ctes, query), tuple(kept.values()), materialized=True)
     pairs = tuple(kept.items())
     changing = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in ("CMD_UPDATE", "CMD_DELETE"))
     places = tuple(n for n, clause in enumerate(clauses) if clause["commandType"] in _VERBS)
-    reading = tuple(_over(change, pairs) for change in changes)
+    actions = tuple(_over(change, pairs) for change in changes)
     return Merge(
-        sides.target.table, cte, reading, kept[sides.in_target.column], kept[which], places, changing, returning
+        sides.target.table, cte, actions, kept[sides.in_target.column], kept[which], places, changing, returning
     )
 
 
@@ -131,9 +131,9 @@ class _Sides:
         Returns the clause's match condition.
         """
         scope, kind = self._scope, clause["matchKind"]
-        unseen = [self._row] if kind == _NOT_MATCHED else self._source if kind == _NO_SOURCE else []
+        hidden = [self._row] if kind == _NOT_MATCHED else self._source if kind == _NO_SOURCE else []
         scope.namespace = [
-            replace(side, relation=False, unqualified=False) if side in unseen else side
+            replace(side, relation=False, unqualified=False) if side in hidden else side
             for side in (self._row, *self._source)
         ]
         scope.merge_action = clause["commandType"].removeprefix("CMD_")
@@ -174,7 +174,7 @@ class _Sides:
         if self._in_source is not None:
             source = Join("cross", source, Values((self._in_source.column,), ((Const(True, oids.BOOL),),)), None)
         kind = _JOINS[_NOT_MATCHED in kinds, _NO_SOURCE in kinds]
-        return Join(kind, source, shown_rows(self._item.build(), self._conditions), self._on)
+        return Join(kind, source, filtered_by_views(self._item.build(), self._conditions), self._on)
 
     def _insert(self, clause: Node, rows: Relation) -> Insert:
         """Bind an INSERT action, which evaluates its VALUES row once for each of `rows`."""
@@ -219,13 +219,13 @@ class _Sides:
 
 def _check(scope: Scope, clauses: list[Node]) -> None:
     """Raises: 42601 for a clause that is never reached."""
-    certain: set[str] = set()
+    unconditional: set[str] = set()
     for clause in clauses:
         kind = clause["matchKind"]
-        if kind in certain:
+        if kind in unconditional:
             raise QueryError("unreachable WHEN clause specified after unconditional WHEN clause", "42601")
         if "condition" not in clause:
-            certain.add(kind)
+            unconditional.add(kind)
 
 
 def _check_names(scope: Scope, target: NamespaceEntry, source: list[NamespaceEntry]) -> None:
@@ -267,9 +267,9 @@ def _check_no_rules(scope: Scope, relation: Table | View) -> None:
         raise scope.shared.error(f'cannot execute MERGE on relation "{relation.name}"', "0A000", detail=detail)
 
 
-def _is(which: ColumnId, place: int) -> Expression:
+def _is_clause(which: ColumnId, position: int) -> Expression:
     equal = next(row for row in procs_named("int4eq"))
-    return Call(equal.oid, (ColumnRef(which, oids.INT4), Const(place, oids.INT4)), oids.BOOL, name="int4eq")
+    return Call(equal.oid, (ColumnRef(which, oids.INT4), Const(position, oids.INT4)), oids.BOOL, name="int4eq")
 
 
 def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:

@@ -23,16 +23,16 @@ from shardforge.sql.catalog.keyspace import column_of
 
 def with_null_paths(scope: Scope, change: tree.Change) -> tree.Change:
     """Annotate a DML node with the positions at which its new rows can be NULL despite a domain."""
-    first = change.changes if isinstance(change, tree.Merge) else (change,)
-    if not any(column.domain or column.type_oid in RECORD_OIDS for one in first for column in one.table.columns):
+    changes = change.changes if isinstance(change, tree.Merge) else (change,)
+    if not any(column.domain or column.type_oid in RECORD_OIDS for one in changes for column in one.table.columns):
         return change
     domains = Domains(scope, checked=True)
     domains.note(walk.nodes(change))
     if isinstance(change, tree.Merge):
         domains.note(walk.nodes(change.merged))  # the clauses use the source column ids for merged rows
         return replace(change, changes=tuple(_with_paths(scope, domains, one) for one in change.changes))
-    made: tree.Change = _with_paths(scope, domains, change)
-    return made
+    annotated: tree.Change = _with_paths(scope, domains, change)
+    return annotated
 
 
 def _with_paths(scope: Scope, domains: Domains, change: Any) -> Any:

@@ -64,19 +64,19 @@ def optional_row(scope: Scope, row: NamespaceEntry, present: Expression = NEVER)
 
     By default they are always NULL.
     """
-    made = replace(row, present=present)
+    optional = replace(row, present=present)
     with scope.shared.env.needs.none():  # only columns that the statement names require privileges
         values = [
             Const(None, c.type, c.typmod)
             if present is NEVER
-            else scope.if_present(made, scope, scope.use(c, scope, None))
+            else scope.if_present(optional, scope, scope.use(c, scope, None))
             for c in row.columns
         ]
-    made.columns = [
+    optional.columns = [
         replace(column, id=None, source=None, expression=value)
         for column, value in zip(row.columns, values, strict=True)
     ]
-    return made
+    return optional
 
 
 def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
@@ -94,9 +94,9 @@ def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
         aliases[side.lower()] = name
     variables = scope.shared.variables
     for side in ("old", "new"):
-        meant = side not in (*aliases, *aliases.values()) and _mentions(node["exprs"], side)
-        meant = meant and not find_relation(scope, None, side, None)
-        if meant and not (variables and variables.find([side], scope.shared.catalog)):
+        is_referenced = side not in (*aliases, *aliases.values()) and _mentions(node["exprs"], side)
+        is_referenced = is_referenced and not find_relation(scope, None, side, None)
+        if is_referenced and not (variables and variables.find([side], scope.shared.catalog)):
             aliases[side] = side
     return aliases
 

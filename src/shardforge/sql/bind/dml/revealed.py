@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.sql.bind.definitions import select_of
-from shardforge.sql.bind.dml.view_columns import written_below
-from shardforge.sql.bind.dml.view_targets import ViewCondition, shown_rows, through_views
+from shardforge.sql.bind.dml.view_columns import updatable_base
+from shardforge.sql.bind.dml.view_targets import ViewCondition, filtered_by_views, through_views
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import lookup_relation, open_view
 from shardforge.sql.bind.query.from_items import RangeItem
@@ -44,7 +44,7 @@ def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEn
     alias = node.get("alias", {}).get("aliasname", node["relname"])
     while relation.id != node["reveals"]:
         views.insert(0, relation)
-        relation = written_below(scope.shared.catalog, relation, "DELETE")
+        relation = updatable_base(scope.shared.catalog, relation, "DELETE")
     item: RangeItem
     if isinstance(relation, View):
         item = open_view(scope, relation, alias)
@@ -69,4 +69,4 @@ class _Filtered(RangeItem):
 
     def build(self) -> Relation:
         """The rows of the item that pass the views' conditions."""
-        return shown_rows(self._item.build(), self._conditions)
+        return filtered_by_views(self._item.build(), self._conditions)

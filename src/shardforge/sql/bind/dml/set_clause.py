@@ -67,7 +67,7 @@ def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -
             _check_assignable(scope, column)
         if steps:
             assert value is not None, "checked by _value"
-            base = assignments.get(column.id) or _current(scope, table, column, alias)
+            base = assignments.get(column.id) or _current_value(scope, table, column, alias)
             partial.add(column.id)
             assignments[column.id] = into_part(scope, column, base, steps, value, entry)
         elif value is None:
@@ -75,7 +75,7 @@ def bind_set_clause(scope: Scope, table: Table, items: list[Node], alias: str) -
                 default = bind_column_default(scope.shared, table, column)
                 assignments[column.id] = default or Const(None, column.type_oid, column.typmod)
         else:
-            assignments[column.id] = assign(scope, column, value, _site(entry["val"]))
+            assignments[column.id] = assign(scope, column, value, _value_location(entry["val"]))
     scope.clause = before
     return tuple(assignments.items())
 
@@ -85,7 +85,7 @@ def bind_where(scope: Scope, node: Node) -> Expression | None:
     return bind_condition(scope, node["whereClause"], "where", "WHERE") if "whereClause" in node else None
 
 
-def _site(node: Node) -> int | None:
+def _value_location(node: Node) -> int | None:
     if "MultiAssignRef" in node:
         return None
     return location_of(node)
@@ -189,7 +189,7 @@ class _Rows:
         return Subquery("scalar", whole, oids.RECORD, None, tuple(child.outer)), query.outputs
 
 
-def _current(scope: Scope, table: Table, column: Column, alias: str) -> Expression:
+def _current_value(scope: Scope, table: Table, column: Column, alias: str) -> Expression:
     """The column's value before the assignment."""
     for visible in scope.namespace:
         if visible.item.relation_id == table.id and visible.alias == alias:
@@ -220,7 +220,7 @@ def part_type(scope: Scope, column: Column, steps: list[Node], location: int | N
 
 def _split(steps: list[Node]) -> tuple[list[Node], list[Node]]:
     """Split `steps` into the leading subscripts and the rest, which starts at the first field."""
-    count = next((place for place, step in enumerate(steps) if "A_Indices" not in step), len(steps))
+    count = next((position for position, step in enumerate(steps) if "A_Indices" not in step), len(steps))
     return steps[:count], steps[count:]
 
 
@@ -233,14 +233,14 @@ def _field(scope: Scope, column: Column, step: Node, location: int | None) -> tu
     """The (position, field) that a step selects in a composite column. Raises: 42804, 42703."""
     name = step["String"].get("sval", "")
     row = scope.shared.catalog.row_type(column.type_oid)
-    shown = type_name(scope, column.type_oid)
+    type_text = type_name(scope, column.type_oid)
     what = f'cannot assign to field "{name}" of column "{column.name}" because'
     if row is None:
-        raise scope.shared.error(f"{what} its type {shown} is not a composite type", "42804", location)
-    for place, field in enumerate(fields_of(row)):
+        raise scope.shared.error(f"{what} its type {type_text} is not a composite type", "42804", location)
+    for position, field in enumerate(fields_of(row)):
         if field.name == name:
-            return place, field
-    raise scope.shared.error(f"{what} there is no such column in data type {shown}", "42703", location)
+            return position, field
+    raise scope.shared.error(f"{what} there is no such column in data type {type_text}", "42703", location)
 
 
 def _into_field(
@@ -248,20 +248,20 @@ def _into_field(
 ) -> Expression:
     """The row with one field changed."""
     location = entry.get("location", 0)
-    place, field = _field(scope, column, steps[0], location)
+    position, field = _field(scope, column, steps[0], location)
     row = scope.shared.catalog.row_type(column.type_oid)
     assert row is not None, "it has the field"
     args: list[Expression] = [FieldSelect(base, n, c.type_oid, c.typmod) for n, c in enumerate(fields_of(row))]
     if steps[1:]:
-        args[place] = into_part(scope, field, args[place], steps[1:], value, entry)
+        args[position] = into_part(scope, field, args[position], steps[1:], value, entry)
     else:
-        site = _site(entry.get("val", {}))
-        made = coerce_to_target(scope, value, field.type_oid, field.typmod, ASSIGNMENT, site)
-        if made is None:
-            wanted, given = type_name(scope, field.type_oid), type_name(scope, value.type)
-            message = f'subfield "{field.name}" is of type {wanted} but expression is of type {given}'
+        value_location = _value_location(entry.get("val", {}))
+        coerced = coerce_to_target(scope, value, field.type_oid, field.typmod, ASSIGNMENT, value_location)
+        if coerced is None:
+            expected_type, actual_type = type_name(scope, field.type_oid), type_name(scope, value.type)
+            message = f'subfield "{field.name}" is of type {expected_type} but expression is of type {actual_type}'
             raise needs_cast(scope, message, location)
-        args[place] = made
+        args[position] = coerced
     return RowExpr(tuple(args), tuple(c.name for c in fields_of(row)), column.type_oid)
 
 
@@ -269,20 +269,20 @@ def into_part(
     scope: Scope, column: Column, base: Expression, steps: list[Node], value: Expression, entry: Node
 ) -> Expression:
     """`base` with `value` assigned to a part of it; `entry` is the ResTarget."""
-    place = entry.get("location", 0)
+    location = entry.get("location", 0)
     if "String" in steps[0]:
         return _into_field(scope, column, base, steps, value, entry)
     steps, rest = _split(steps)
     if rest:
-        element = subscript(scope, base, [step["A_Indices"] for step in steps], place)
-        value = into_part(scope, _element(scope, column, steps, place), element, rest, value, entry)
-    wanted = part_type(scope, column, steps, place)
-    made = coerce_to_target(scope, value, wanted, column.typmod, ASSIGNMENT, _site(entry.get("val", {})))
-    if made is None:
+        element = subscript(scope, base, [step["A_Indices"] for step in steps], location)
+        value = into_part(scope, _element(scope, column, steps, location), element, rest, value, entry)
+    wanted = part_type(scope, column, steps, location)
+    coerced = coerce_to_target(scope, value, wanted, column.typmod, ASSIGNMENT, _value_location(entry.get("val", {})))
+    if coerced is None:
         required = f'subscripted assignment to "{column.name}" requires type {type_name(scope, wanted)}'
-        raise needs_cast(scope, f"{required} but expression is of type {type_name(scope, value.type)}", place)
+        raise needs_cast(scope, f"{required} but expression is of type {type_name(scope, value.type)}", location)
     indices = [step["A_Indices"] for step in steps]
     is_slice = any(step.get("is_slice") for step in indices)
     if column.type_oid == oids.JSONB:
-        return SubscriptAssignment(base, bind_keys(scope, indices), False, made, oids.JSONB)
-    return SubscriptAssignment(base, bind_steps(scope, indices), is_slice, made, column.type_oid, column.typmod)
+        return SubscriptAssignment(base, bind_keys(scope, indices), False, coerced, oids.JSONB)
+    return SubscriptAssignment(base, bind_steps(scope, indices), is_slice, coerced, column.type_oid, column.typmod)

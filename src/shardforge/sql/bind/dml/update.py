@@ -11,7 +11,7 @@ from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.revealed import revealed
 from shardforge.sql.bind.dml.set_clause import bind_where
-from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, shown_rows
+from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, filtered_by_views
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import bind_from, key_of, open_view
@@ -58,14 +58,14 @@ def open_rows(
     return target, item, visible, conditions
 
 
-def _bind_others(scope: Scope, target: NamespaceEntry, items: list[Node]) -> RangeItem:
+def _bind_from_list(scope: Scope, target: NamespaceEntry, items: list[Node]) -> RangeItem:
     """The target cross-joined with the FROM or USING list; the namespace holds both."""
     target.lateral_only = True
     target.lateral_ok = False
-    whole = bind_from(scope, items, target.item)
-    assert whole is not None, "it includes the target"
+    joined = bind_from(scope, items, target.item)
+    assert joined is not None, "it includes the target"
     target.lateral_ok = True
-    return whole
+    return joined
 
 
 def all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
@@ -79,7 +79,7 @@ def all_columns(scope: Scope, item: RangeItem) -> dict[int, ColumnId]:
     return found
 
 
-def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression | None) -> Relation:
+def _filtered_source(source: RangeItem, conditions: list[ViewCondition], where: Expression | None) -> Relation:
     relation = _joined(source, conditions)
     return relation if where is None else Filter(relation, where)
 
@@ -91,7 +91,7 @@ def _joined(source: RangeItem, conditions: list[ViewCondition]) -> Relation:
     """
     if isinstance(source, JoinItem):
         return source.finish(_joined(source.left, conditions), source.right.build())
-    return shown_rows(source.build(), conditions)
+    return filtered_by_views(source.build(), conditions)
 
 
 def bind_update(scope: Scope, node: Node) -> Update:
@@ -104,7 +104,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
     table = target.table
     source: RangeItem = item
     if "fromClause" in node:
-        source = _bind_others(scope, visible, node["fromClause"])
+        source = _bind_from_list(scope, visible, node["fromClause"])
     where = bind_where(scope, node)
     old = all_columns(scope, item)
     assignments = target.bind_assignments(scope, node["targetList"])
@@ -123,7 +123,7 @@ def bind_update(scope: Scope, node: Node) -> Update:
         tests = new_rows(scope, table, stored, "w", returned=reads)
     return Update(
         table,
-        wrap_with(ctes, _built(source, conditions, where)),
+        wrap_with(ctes, _filtered_source(source, conditions, where)),
         key,
         old,
         assignments,
@@ -145,7 +145,7 @@ def bind_delete(scope: Scope, node: Node) -> Delete:
     table = target.table
     source: RangeItem = item
     if "usingClause" in node:
-        source = _bind_others(scope, visible, node["usingClause"])
+        source = _bind_from_list(scope, visible, node["usingClause"])
     where = bind_where(scope, node)
     row = all_columns(scope, item)
     index_expressions, index_predicates = bind_index_parts(scope.shared, table, row)
@@ -157,7 +157,7 @@ def bind_delete(scope: Scope, node: Node) -> Delete:
     key = None if target.triggered else key_of(scope, item)
     return Delete(
         table,
-        wrap_with(ctes, _built(source, conditions, where)),
+        wrap_with(ctes, _filtered_source(source, conditions, where)),
         key,
         row,
         index_expressions,

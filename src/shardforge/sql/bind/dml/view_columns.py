@@ -23,12 +23,12 @@ from shardforge.sql.catalog.rules import Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import domain_default
 
-_DOING: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
+_VERB_PHRASES: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
 _HINT_WORD: Final = {"INSERT": "inserting into", "UPDATE": "updating", "DELETE": "deleting from"}
 _ONE_RELATION: Final = "Views that do not select from a single table or view are not automatically updatable."
 
 
-def shown_columns(relation: Table | View) -> list[Column]:
+def visible_columns(relation: Table | View) -> list[Column]:
     """The columns that `*` expands to."""
     return [column for column in relation.columns if not column.dropped and not column.hidden]
 
@@ -42,7 +42,7 @@ def relation_below(catalog: CatalogSnapshot, view: View) -> Table | View | None:
     return found if isinstance(found, View) or (isinstance(found, Table) and found.query is None) else None
 
 
-def written_below(catalog: CatalogSnapshot, view: View, verb: str) -> Table | View:
+def updatable_base(catalog: CatalogSnapshot, view: View, verb: str) -> Table | View:
     """The relation that a statement on the view changes. Raises: 55000."""
     below = relation_below(catalog, view)
     if below is None:
@@ -55,7 +55,7 @@ def written_below(catalog: CatalogSnapshot, view: View, verb: str) -> Table | Vi
 def refusal(view: View, verb: str, reason: str) -> QueryError:
     """The error for a view that is not updatable."""
     return QueryError(
-        f'cannot {_DOING[verb]} view "{view.name}"',
+        f'cannot {_VERB_PHRASES[verb]} view "{view.name}"',
         "55000",
         detail=reason,
         hint=f"To enable {_HINT_WORD[verb]} the view, provide an INSTEAD OF {verb} trigger or an unconditional"
@@ -174,21 +174,21 @@ def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: 
 
 def columns_read(view: View, below: Table | View) -> list[Column]:
     """The columns of the underlying relation that a view's query references."""
-    select, columns = select_of(view), shown_columns(below)
+    select, columns = select_of(view), visible_columns(below)
     alias, names = source_names(select, below)
     named: set[str] = set()
-    waiting: list[object] = [select]
-    while waiting:
-        node = waiting.pop()
+    stack: list[object] = [select]
+    while stack:
+        node = stack.pop()
         if isinstance(node, dict):
             fields = [one.get("String", {}).get("sval", "*") for one in node.get("ColumnRef", {}).get("fields", [])]
             if fields == [alias] or fields[-2:] == [alias, "*"]:
                 return list(columns)
             if fields[-2:-1] in ([], [alias]):
                 named.update(fields[-1:])
-            waiting += node.values()
+            stack += node.values()
         elif isinstance(node, list):
-            waiting += node
+            stack += node
     return [column for name, column in zip(names, columns, strict=True) if name in named]
 
 
@@ -200,7 +200,7 @@ def plain_name(node: Node) -> str | None:
 
 def sources(view: View, below: Table | View) -> dict[str, str]:
     """Map each view column that is a simple column reference to that column's name in the underlying relation."""
-    select, own = select_of(view), [column.name for column in shown_columns(below)]
+    select, own = select_of(view), [column.name for column in visible_columns(below)]
     known = dict(zip(source_names(select, below)[1], own, strict=True))
     pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)
     return {column.name: known[name] for column, name in pairs if name in known}
@@ -211,24 +211,24 @@ def names_below(views: Sequence[View], bottom: Table | View, names: Sequence[str
 
     Raises: 0A000 for a computed view column, and 42601 if two names map to the same column.
     """
-    asked = len(names)
+    requested_count = len(names)
     for view, below in zip(views, (*views[1:], bottom), strict=False):
-        known = sources(view, below)
+        source_of = sources(view, below)
         if verb == "INSERT":
             names = [*names, *(c.name for c in view.columns if c.default is not None and c.name not in names)]
         for column in view.columns:
-            if column.name in names and column.name not in known:
+            if column.name in names and column.name not in source_of:
                 raise QueryError(
-                    f'cannot {_DOING[verb]} column "{column.name}" of view "{view.name}"',
+                    f'cannot {_VERB_PHRASES[verb]} column "{column.name}" of view "{view.name}"',
                     "0A000",
                     detail="View columns that are not columns of their base relation are not updatable.",
                 )
         by_source: dict[str, str] = {}
         for name in names:
-            if by_source.setdefault(known[name], name) != name:
-                raise QueryError(f'multiple assignments to same column "{known[name]}"', "42601")
-        names = [known[name] for name in names]
-    return list(names[:asked])
+            if by_source.setdefault(source_of[name], name) != name:
+                raise QueryError(f'multiple assignments to same column "{source_of[name]}"', "42601")
+        names = [source_of[name] for name in names]
+    return list(names[:requested_count])
 
 
 def with_domain_defaults(catalog: CatalogSnapshot, view: View) -> View:
@@ -239,7 +239,7 @@ def with_domain_defaults(catalog: CatalogSnapshot, view: View) -> View:
     given = {c.id: domain_default(c.domain, catalog) for c in view.columns if c.domain and c.default is None}
     if not any(given.values()):
         return view
-    plain = {place for place, target in enumerate(select_of(view).get("targetList", []), 1) if plain_name(target)}
+    plain = {position for position, target in enumerate(select_of(view).get("targetList", []), 1) if plain_name(target)}
     return replace(
         view,
         columns=tuple(replace(c, default=given[c.id]) if c.id in plain & given.keys() else c for c in view.columns),

@@ -23,11 +23,11 @@ from shardforge.sql.bind.dml.view_columns import (
     columns_read,
     names_below,
     plain_name,
-    shown_columns,
     sources,
+    updatable_base,
+    visible_columns,
     with_domain_defaults,
     with_view_defaults,
-    written_below,
 )
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.known_columns import known_row, source_row
@@ -49,7 +49,7 @@ class ViewCondition(NamedTuple):
     barrier: bool
 
 
-def shown_rows(relation: Relation, conditions: Sequence[ViewCondition]) -> Relation:
+def filtered_by_views(relation: Relation, conditions: Sequence[ViewCondition]) -> Relation:
     """The rows of a relation that pass the conditions of views."""
     for condition, barrier in conditions:
         relation = AllowedRows(Filter(relation, condition)) if barrier else Filter(relation, condition)
@@ -128,14 +128,14 @@ class ChangeTarget:
     def shown(self, scope: Scope, row: NamespaceEntry) -> NamespaceEntry:
         """A row of the table with the columns and names that the statement sees: the outermost view's, if any."""
         for view, below in self._levels():
-            row, _ = _through(scope, view, below, row)
+            row, _ = _project_through_view(scope, view, below, row)
         return known_row(scope.shared.definition, self.views[-1] if self.views else self.table, row)
 
     def conditions(self, scope: Scope, row: NamespaceEntry) -> list[ViewCondition]:
         """The WHERE conditions of the views, the innermost first."""
         found = []
         for view, below in self._levels():
-            row, condition = _through(scope, view, below, row)
+            row, condition = _project_through_view(scope, view, below, row)
             if condition is not None:
                 found.append(ViewCondition(condition, barrier=False))
             if found and view.has_option("security_barrier"):  # a barrier without WHERE still protects the views below
@@ -159,14 +159,14 @@ class ChangeTarget:
         checks: list[RowTest] = []
         inner: list[RowTest] = []
         for view, below in self._levels():
-            row, condition = _through(scope, view, below, row)
+            row, condition = _project_through_view(scope, view, below, row)
             message = f'new row violates check option for view "{view.name}"'
-            own = [] if condition is None else [RowTest(message, condition, "44000")]
+            view_tests = [] if condition is None else [RowTest(message, condition, "44000")]
             if view.check_option == "cascaded":
-                checks = [*inner, *own]
+                checks = [*inner, *view_tests]
             elif view.check_option:
-                checks += own
-            inner += own
+                checks += view_tests
+            inner += view_tests
         return tuple(checks)
 
 
@@ -185,7 +185,7 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
     stored = scope.shared.env.defines  # a rule or routine body reaches the underlying table only when it runs
     while isinstance(relation, View) and not stored and not relation.fires_instead(_EVENTS[verb]):
         views.insert(0, with_domain_defaults(scope.shared.catalog, relation))
-        relation = written_below(scope.shared.catalog, relation, verb)
+        relation = updatable_base(scope.shared.catalog, relation, verb)
         with needs.in_view(views[0]):
             needs.relation(relation.id, right)
     if isinstance(relation, View) or relation.bound is None:
@@ -206,7 +206,7 @@ def _renamed(view: View, below: Table | View, named: Table) -> Table:
 
     A view column that is a column of the table keeps that column's id. A computed one gets `NOT_STORED`.
     """
-    known, plain = {column.name: column for column in shown_columns(named)}, sources(view, below)
+    known, plain = {column.name: column for column in visible_columns(named)}, sources(view, below)
     columns = []
     for column in view.columns:
         source = known[plain[column.name]] if column.name in plain else replace(column, id=NOT_STORED)
@@ -214,7 +214,7 @@ def _renamed(view: View, below: Table | View, named: Table) -> Table:
     return replace(named, name=view.name, columns=tuple(columns))
 
 
-def _through(
+def _project_through_view(
     scope: Scope, view: View, below: Table | View, row: NamespaceEntry
 ) -> tuple[NamespaceEntry, Expression | None]:
     """Project an underlying row through a view. Returns the view's row and its WHERE condition."""
@@ -224,13 +224,13 @@ def _through(
         for column, item in zip(view.columns, select.get("targetList", []), strict=True):
             plain = next((c for c in inner.columns if c.name == plain_name(item)), None)
             if plain is not None:
-                made = RangeColumn(column.name, plain.type, plain.typmod, row.item, plain.table, plain.attnum)
-                made.source = plain
+                range_column = RangeColumn(column.name, plain.type, plain.typmod, row.item, plain.table, plain.attnum)
+                range_column.source = plain
             else:
                 bound = bind_in(scope, item["ResTarget"]["val"], "select")
-                made = RangeColumn(column.name, bound.type, bound.typmod, row.item, expression=bound)
-            made.right = (view.id, column.id)
-            columns.append(made)
+                range_column = RangeColumn(column.name, bound.type, bound.typmod, row.item, expression=bound)
+            range_column.right = (view.id, column.id)
+            columns.append(range_column)
         if "whereClause" in select:
             condition = coerce_boolean(scope, bind_in(scope, select["whereClause"], "where"), "WHERE", None)
     return NamespaceEntry(row.alias, columns, row.item, row_type=view.type_oid), condition

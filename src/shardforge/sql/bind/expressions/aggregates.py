@@ -42,15 +42,15 @@ def bind_aggregate(
 ) -> Expression:
     """Bind an aggregate call without OVER."""
     row = found.row
-    made = make_aggregate(scope, node, found, arguments, location)
+    call = make_aggregate(scope, node, found, arguments, location)
     if row.oid < FIRST_USER_OID:
-        return _place(scope, made, location)
-    return folded(scope, found, made.args, _place(scope, collected(made), location), made.type)
+        return _place(scope, call, location)
+    return folded(scope, found, call.args, _place(scope, collected(call), location), call.type)
 
 
-def collected(made: AggregateCall) -> AggregateCall:
+def collected(call: AggregateCall) -> AggregateCall:
     """The call that collects the arguments of all rows, as input for a user-defined aggregate."""
-    return replace(made, name=COLLECTED, type=oids.INTERNAL)
+    return replace(call, name=COLLECTED, type=oids.INTERNAL)
 
 
 def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], rows: Expression, result: int) -> Call:
@@ -89,15 +89,15 @@ def make_aggregate(
 
 def bind_order(scope: Scope, items: list[Node], args: Iterable[Expression], arguments: Arguments) -> Iterable[SortKey]:
     """Bind ORDER BY inside an aggregate call. Its items are expressions, never column numbers."""
-    given = dict(zip(map(id, arguments.values), args, strict=False))
+    coerced_args = dict(zip(map(id, arguments.values), args, strict=False))
     for item in items:
         sort = item["SortBy"]
         location = location_of(sort["node"])
         bound = bind(scope, sort["node"])
         # If the sort key is also an argument, order by the coerced argument, as PostgreSQL does.
         argument = next((v for v in arguments.values if same(v, bound)), None)
-        if argument is not None and id(argument) in given:
-            bound = given[id(argument)]
+        if argument is not None and id(argument) in coerced_args:
+            bound = coerced_args[id(argument)]
         bound = resolve_unknown(scope, bound, location)
         yield sort_key(scope, bound, sort, location)
 
@@ -128,44 +128,44 @@ def bind_filter(scope: Scope, node: Node) -> Expression | None:
     return None if condition is None else bind_condition(scope, condition, "filter", "FILTER")
 
 
-def _place(scope: Scope, made: AggregateCall, location: int) -> Expression:
+def _place(scope: Scope, call: AggregateCall, location: int) -> Expression:
     """Register the call with its query level, and return a reference to its result."""
-    home = _level_of(scope, made, location)
-    check_aggregate(home, location)
-    for part in nodes(made):
-        if isinstance(part, ColumnRef) and part.column in home.aggregates:
+    level = _level_of(scope, call, location)
+    check_aggregate(level, location)
+    for part in nodes(call):
+        if isinstance(part, ColumnRef) and part.column in level.aggregates:
             inner = scope.shared.location_of(part)
             raise scope.shared.error("aggregate function calls cannot be nested", "42803", inner)
-    _check_contents(scope, home, made, location)
-    column = next((own for own, other in home.aggregates.items() if same(other, made) and not _volatile(made)), None)
+    _check_contents(scope, level, call, location)
+    column = next((own for own, other in level.aggregates.items() if same(other, call) and not _volatile(call)), None)
     if column is None:
         column = scope.shared.new_column()
-        home.aggregates[column] = made
-    scope.leave(home, column)
-    return scope.shared.reference(column, made.type, made.typmod, location)
+        level.aggregates[column] = call
+    scope.leave(level, column)
+    return scope.shared.reference(column, call.type, call.typmod, location)
 
 
-def _level_of(scope: Scope, made: AggregateCall, location: int) -> Scope:
+def _level_of(scope: Scope, call: AggregateCall, location: int) -> Scope:
     """The query level that computes a call. Direct arguments do not determine it. Raises: 42803."""
-    if not made.direct_args:
-        return home_of(scope, made)
-    home = home_of(scope, replace(made, direct_args=()))
-    if references(made.direct_args) and home_of(scope, made.direct_args).depth > home.depth:
+    if not call.direct_args:
+        return owning_level(scope, call)
+    level = owning_level(scope, replace(call, direct_args=()))
+    if references(call.direct_args) and owning_level(scope, call.direct_args).depth > level.depth:
         message = "outer-level aggregate cannot contain a lower-level variable in its direct arguments"
         raise scope.shared.error(message, "42803", location)
-    return home
+    return level
 
 
-def _check_contents(scope: Scope, home: Scope, made: AggregateCall, location: int) -> None:
-    windows = home.window_columns()
-    for part in nodes(made):
+def _check_contents(scope: Scope, level: Scope, call: AggregateCall, location: int) -> None:
+    windows = level.window_columns()
+    for part in nodes(call):
         if isinstance(part, ColumnRef) and part.column in windows:
             raise scope.shared.error(
                 "aggregate function calls cannot contain window function calls",
                 "42803",
                 scope.shared.location_of(part),
             )
-    if has_set(made.args):
+    if has_set(call.args):
         raise scope.shared.error(
             "aggregate function calls cannot contain set-returning function calls",
             "0A000",
@@ -174,13 +174,13 @@ def _check_contents(scope: Scope, home: Scope, made: AggregateCall, location: in
         )
 
 
-def _volatile(made: AggregateCall) -> bool:
-    return any(isinstance(n, Call) and n.volatile == "v" for n in nodes(made))
+def _volatile(call: AggregateCall) -> bool:
+    return any(isinstance(n, Call) and n.volatile == "v" for n in nodes(call))
 
 
-def home_of(scope: Scope, made: Any) -> Scope:
+def owning_level(scope: Scope, value: Any) -> Scope:
     """The innermost level that owns a referenced column, or `scope` if no column is referenced."""
-    used = {n.column for n in nodes(made) if isinstance(n, ColumnRef)}
+    used = {n.column for n in nodes(value) if isinstance(n, ColumnRef)}
     if used:
         for level in scope.levels():
             if used & level.own.keys() or used & level.aggregates.keys():
@@ -200,8 +200,8 @@ def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -
     direct_nodes = node.get("args", [])
     sorts = [item["SortBy"] for item in node.get("agg_order", [])]
     values = [bind(scope, item) for item in (*direct_nodes, *(sort["node"] for sort in sorts))]
-    sites = [location_of(item) for item in (*direct_nodes, *(sort["node"] for sort in sorts))]
-    arguments = Arguments(values, sites)
+    locations = [location_of(item) for item in (*direct_nodes, *(sort["node"] for sort in sorts))]
+    arguments = Arguments(values, locations)
     found = find_function(scope, name, arguments.types, arguments, location)
     shown = ".".join(name)
     if found.row.prokind != "a":
@@ -229,9 +229,9 @@ def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -
         args, result = complete_arguments(scope, found, arguments, location)
     keys = tuple(
         sort_key(scope, resolve_unknown(scope, arg, at), sort, at)
-        for arg, sort, at in zip(args[count:], sorts, sites[count:], strict=True)
+        for arg, sort, at in zip(args[count:], sorts, locations[count:], strict=True)
     )
-    made = AggregateCall(
+    call = AggregateCall(
         found.row.oid,
         found.row.proname,
         tuple(key.expression for key in keys),
@@ -242,7 +242,7 @@ def bind_ordered_set(scope: Scope, node: Node, name: list[str], location: int) -
         False,
         args[:count],
     )
-    return _place(scope, made, location)
+    return _place(scope, call, location)
 
 
 def _hypothetical(scope: Scope, name: str, arguments: Arguments, count: int, location: int) -> tuple[Expression, ...]:
@@ -256,14 +256,14 @@ def _hypothetical(scope: Scope, name: str, arguments: Arguments, count: int, loc
             hint=f"To use the hypothetical-set aggregate {name}, the number of hypothetical direct arguments "
             f"(here {count}) must match the number of ordering columns (here {len(values) - count}).",
         )
-    made = list(values)
+    coerced = list(values)
     for i in range(count):
         direct, key = values[i], values[count + i]
-        sites = [arguments.locations[count + i], arguments.locations[i]]
-        target = choose_common_type(scope, [key, direct], "WITHIN GROUP", sites)
-        made[i] = coerce_to_common(scope, direct, target, "WITHIN GROUP", sites[1])
-        made[count + i] = coerce_to_common(scope, key, target, "WITHIN GROUP", sites[0])
-    return tuple(made)
+        locations = [arguments.locations[count + i], arguments.locations[i]]
+        target = choose_common_type(scope, [key, direct], "WITHIN GROUP", locations)
+        coerced[i] = coerce_to_common(scope, direct, target, "WITHIN GROUP", locations[1])
+        coerced[count + i] = coerce_to_common(scope, key, target, "WITHIN GROUP", locations[0])
+    return tuple(coerced)
 
 
 # ---------------------------------------------------------------- GROUPING
@@ -275,7 +275,7 @@ def _bind_grouping(scope: Scope, node: Node) -> Expression:
     args = tuple(bind(scope, item) for item in node["args"])
     if len(args) > 31:
         raise scope.shared.error("GROUPING must have fewer than 32 arguments", "54023", location)
-    home = home_of(scope, args)
+    home = owning_level(scope, args)
     if home.clause not in ("select", "order", "having", "distinct_on", "window"):
         raise scope.shared.error(
             f"grouping operations are not allowed in {CLAUSES.get(home.clause, home.clause)}",

@@ -32,12 +32,12 @@ def bind_array(scope: Scope, node: Node, target: int, typmod: int) -> Expression
     nested = False
     for item in node.get("elements", []):
         if "A_ArrayExpr" in item:
-            made = bind_array(scope, item["A_ArrayExpr"], target, typmod)
+            bound = bind_array(scope, item["A_ArrayExpr"], target, typmod)
             nested = True
         else:
-            made = bind(scope, item)
-            nested = nested or is_sub_array(made.type)
-        elements.append(made)
+            bound = bind(scope, item)
+            nested = nested or is_sub_array(bound.type)
+        elements.append(bound)
         locations.append(location_of(item))
     location = node.get("location", 0)
     if target:

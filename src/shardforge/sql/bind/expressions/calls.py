@@ -23,11 +23,11 @@ from shardforge.sql.bind.expressions.casts import (
     require_implementation,
     type_name,
     variant_of,
-    with_own_text_casts,
+    with_user_text_casts,
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
-from shardforge.sql.bind.expressions.declared_domains import heeding_domain, with_polymorphic_domain
+from shardforge.sql.bind.expressions.declared_domains import with_domain_argument, with_polymorphic_domain
 from shardforge.sql.bind.expressions.domains import converted_to_domain, in_parameter_domains
 from shardforge.sql.bind.expressions.overloads import check_function
 from shardforge.sql.bind.expressions.range_calls import range_constructor
@@ -38,7 +38,7 @@ from shardforge.sql.bind.query.sorting import require_order
 from shardforge.sql.bind.routines import record_call, resolve
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
-from shardforge.sql.bind.typenames import lookup_type, record_type, strings, type_below_domain
+from shardforge.sql.bind.typenames import domain_base_type, lookup_type, record_type, strings
 from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -99,17 +99,17 @@ def find_function(
     _check_schema(scope, name, location)
     scope.shared.use_schema(name)
     found = resolve(scope, name, types, arguments.names, expand=not arguments.variadic)
-    if not arguments.names and _gives_way(found):
+    if not arguments.names and _is_overridable(found):
         constructor = range_constructor(scope, name, types, expand=not arguments.variadic)
         if constructor is not None:
             return constructor
     if not isinstance(found, FunctionCandidate):
-        raise _no_function(scope, name, types, arguments, found, location, word)
+        raise _no_function_error(scope, name, types, arguments, found, location, word)
     record_call(scope.shared, found, name, types, arguments.names, expand=not arguments.variadic)
     return found
 
 
-def _gives_way(found: FunctionCandidate | Ambiguous | Missing) -> bool:
+def _is_overridable(found: FunctionCandidate | Ambiguous | Missing) -> bool:
     """Whether a field selection or a range constructor takes precedence over `found`.
 
     It does if no single function matches, or if the match is newer than PostgreSQL 15.
@@ -134,7 +134,7 @@ def signature(scope: Scope, name: Sequence[str], types: Sequence[int], names: Se
     return f"{'.'.join(name)}({shown})"
 
 
-def _no_function(
+def _no_function_error(
     scope: Scope,
     name: Sequence[str],
     types: Sequence[int],
@@ -182,11 +182,11 @@ def _cast_by_call(scope: Scope, target: int, written: str, arguments: Arguments,
         return _as_domain(scope, target, written, arguments, location)
     (source,) = arguments.types
     if source != oids.UNKNOWN:
-        way = pathway(target, source, EXPLICIT)
-        if way.kind == "io":
+        path = pathway(target, source, EXPLICIT)
+        if path.kind == "io":
             if (source == oids.RECORD or is_row_type(source)) and category(target) == "S":
                 return None
-        elif not way.is_binary:
+        elif not path.is_binary:
             return None
     return coerce_to_target(scope, arguments.values[0], target, -1, EXPLICIT, arguments.locations[0])
 
@@ -201,7 +201,7 @@ def _is_temporary(scope: Scope, type_oid: int) -> bool:
 
 
 def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, location: int) -> Expression | None:
-    below = type_below_domain(scope.shared.catalog, domain, name, array=False)
+    below = domain_base_type(scope.shared.catalog, domain, name, array=False)
     made = coerce_to_target(scope, arguments.values[0], below.oid, below.typmod, EXPLICIT, location)
     return None if made is None else converted_to_domain(scope, made, domain)
 
@@ -220,11 +220,11 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     if len(name) != 1 or len(arguments.values) != 1 or not is_row_type(arguments.types[0]):
         return None
     (row,) = arguments.values
-    for offset, (own, type_oid, typmod) in enumerate(known_fields(scope.shared, row) or ()):
-        if own == name[0]:
+    for offset, (field_name, type_oid, typmod) in enumerate(known_fields(scope.shared, row) or ()):
+        if field_name == name[0]:
             function = resolve(scope, name, arguments.types, (), expand=True)
             definition = scope.shared.definition
-            is_field = _gives_way(function) or (
+            is_field = _is_overridable(function) or (
                 definition.is_fixed and not definition.recall(Sort.FUNCTION, name, arguments.types)
             )
             return named_field(scope.shared, row, offset, type_oid, typmod) if is_field else None
@@ -273,32 +273,32 @@ def _call_with(scope: Scope, node: Node, name: Sequence[str], arguments: Argumen
         if over is not None:
             return bind_window_call(scope, node, found, arguments, location)
         return bind_aggregate(scope, node, found, arguments, location)
-    shown = ".".join(name)
+    qualified_name = ".".join(name)
     refuse_aggregate_clauses(scope, node, allowed=("agg_filter", "agg_star") if kind == "w" else ())
     if kind == "w":
         if over is None:
-            raise scope.shared.error(f"window function {shown} requires an OVER clause", "42809", location)
+            raise scope.shared.error(f"window function {qualified_name} requires an OVER clause", "42809", location)
         return bind_window_call(scope, node, found, arguments, location)
     if over is not None:
         raise scope.shared.error(
-            f"OVER specified, but {shown} is not a window function nor an aggregate function",
+            f"OVER specified, but {qualified_name} is not a window function nor an aggregate function",
             "42809",
             location,
         )
-    return heeding_domain(scope, make_call(scope, found, arguments, location))
+    return with_domain_argument(scope, make_call(scope, found, arguments, location))
 
 
 def refuse_aggregate_clauses(scope: Scope, node: Node, allowed: Collection[str] = ()) -> None:
     """Raises: 42809 for clauses that only an aggregate call can have."""
-    shown = ".".join(strings(node["funcname"]))
+    qualified_name = ".".join(strings(node["funcname"]))
     for key, word in (
-        ("agg_star", f"{shown}(*)"),
+        ("agg_star", f"{qualified_name}(*)"),
         ("agg_distinct", "DISTINCT"),
         ("agg_order", "ORDER BY"),
         ("agg_filter", "FILTER"),
     ):
         if node.get(key) and key not in allowed:
-            message = f"{word} specified, but {shown} is not an aggregate function"
+            message = f"{word} specified, but {qualified_name} is not an aggregate function"
             raise scope.shared.error(message, "42809", node.get("location", 0))
 
 
@@ -310,7 +310,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
     if row.oid == COLLATION_FOR:
         scope.shared.by_language = True  # so that the collation pass runs
     elif row.oid >= FIRST_USER_OID:
-        scope.shared.meet_routine(row.oid)
+        scope.shared.note_routine(row.oid)
     args, result = complete_arguments(scope, found, arguments, location)
     if row.proname == "array_sort" and is_newer(row.oid):
         require_order(scope, element_of(result), location, comparison=True)
@@ -338,48 +338,48 @@ def complete_arguments(
 ) -> tuple[tuple[Expression, ...], int]:
     """Reorder and coerce the arguments, add defaults and collect VARIADIC ones. Returns (arguments, result type)."""
     row = found.row
-    values, sites = _in_order(scope, found, arguments)
+    values, locations = _ordered_arguments(scope, found, arguments)
     declared = found.types if found.spread else row.proargtypes
     try:
-        wanted, result = polymorphic.enforce([v.type for v in values], declared, row.prorettype)
+        target_types, result = polymorphic.enforce([v.type for v in values], declared, row.prorettype)
     except QueryError as error:
         error.position = error.position or scope.shared.position(location)
         raise
-    made = [
+    coerced = [
         value if value.type == target else coerce_type(scope, value, target, -1, IMPLICIT, at)
-        for value, target, at in zip(values, wanted, sites, strict=True)
+        for value, target, at in zip(values, target_types, locations, strict=True)
     ]
     if found.spread and row.provariadic != oids.ANY:
-        made = _collected(scope, made, found.spread, location)
-    elif arguments.variadic and row.provariadic == oids.ANY and not element_of(made[-1].type):
-        raise scope.shared.error("VARIADIC argument must be an array", "42804", sites[-1])
-    return tuple(in_parameter_domains(scope, row.oid, with_own_text_casts(scope, row.oid, made))), result
+        coerced = _pack_variadic(scope, coerced, found.spread, location)
+    elif arguments.variadic and row.provariadic == oids.ANY and not element_of(coerced[-1].type):
+        raise scope.shared.error("VARIADIC argument must be an array", "42804", locations[-1])
+    return tuple(in_parameter_domains(scope, row.oid, with_user_text_casts(scope, row.oid, coerced))), result
 
 
-def _in_order(
+def _ordered_arguments(
     scope: Scope, found: FunctionCandidate, arguments: Arguments
 ) -> tuple[list[Expression], list[int | None]]:
     if found.spread or (not found.defaults and not arguments.names):
         return arguments.values, arguments.locations
     values: list[Expression] = []
-    sites: list[int | None] = []
+    locations: list[int | None] = []
     first_default = found.row.pronargs - found.row.pronargdefaults
-    for own, given in enumerate(found.order):
-        if given >= 0:
-            values.append(arguments.values[given])
-            sites.append(arguments.locations[given])
+    for position, argument_index in enumerate(found.order):
+        if argument_index >= 0:
+            values.append(arguments.values[argument_index])
+            locations.append(arguments.locations[argument_index])
             continue
         scope.shared.silent += 1
         try:
-            default = bind(scope, stored_expression(found.row.defaults[own - first_default]))
+            default = bind(scope, stored_expression(found.row.defaults[position - first_default]))
         finally:
             scope.shared.silent -= 1
         values.append(default)
-        sites.append(None)
-    return values, sites
+        locations.append(None)
+    return values, locations
 
 
-def _collected(scope: Scope, values: list[Expression], spread: int, location: int | None) -> list[Expression]:
+def _pack_variadic(scope: Scope, values: list[Expression], spread: int, location: int | None) -> list[Expression]:
     fixed, rest = values[:-spread], values[-spread:]
     array_type = array_over(scope, rest[0].type, location)
     return [*fixed, ArrayExpr(tuple(rest), array_type)]

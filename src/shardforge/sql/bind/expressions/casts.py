@@ -72,7 +72,7 @@ UNTYPED = (Const, Param, Collated)
 CASTING_TO_TEXT = {1285: 1283, 1290: 1289, 2003: 1258, 2004: 1258}
 """Maps the polymorphic quote_literal, quote_nullable, textanycat and anytextcat to the text functions they call."""
 
-_SAME_AS_GIVEN = frozenset(
+_PASS_THROUGH_TYPES = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
 )
 
@@ -152,13 +152,13 @@ def coerce_type(
     location: int | None = None,
 ) -> Expression:
     """Coerce `expression` to `target`. The conversion must exist. The typmod is not enforced here."""
-    if expression.type == target or target in _SAME_AS_GIVEN:
+    if expression.type == target or target in _PASS_THROUGH_TYPES:
         return expression
-    made = _coerced(scope, expression, target, typmod, context, location)
+    coerced = _coerced(scope, expression, target, typmod, context, location)
     meanings = scope.shared.env.meanings
     if meanings is not None:
-        meanings.conversions.setdefault(id(expression), (expression, made))
-    return made
+        meanings.conversions.setdefault(id(expression), (expression, coerced))
+    return coerced
 
 
 def _coerced(
@@ -175,10 +175,10 @@ def _coerced(
         return Relabel(expression, target)
     if source == oids.RECORD and is_row_type(target):
         return _record_to_row(scope, expression, target, context, location)
-    if _stands_for(scope.shared, expression, target):
+    if _is_usable_as(scope.shared, expression, target):
         return _as_other_row(scope, expression, target)
-    way = pathway(target, source, context)
-    return _convert(scope, expression, target, typmod, way, context, location)
+    path = pathway(target, source, context)
+    return _convert(scope, expression, target, typmod, path, context, location)
 
 
 def _coerce_unknown(scope: Scope, expression: Expression, target: int, typmod: int, location: int | None) -> Expression:
@@ -219,7 +219,7 @@ def _type_parameter(shared: Shared, param: Param, target: int, location: int | N
     return Param(param.index, target)
 
 
-def _stands_for(shared: Shared, value: Expression, target: int) -> bool:
+def _is_usable_as(shared: Shared, value: Expression, target: int) -> bool:
     """Whether a table's row can be used as the row type `target`, as a child's row can for its parent's.
 
     This also lets a stored CHECK keep calling its function in a table created with LIKE, and in a detached partition.
@@ -231,28 +231,28 @@ def _stands_for(shared: Shared, value: Expression, target: int) -> bool:
 def _as_other_row(scope: Scope, row: Expression, target: int) -> Expression:
     """Convert a row to another row type, matching columns by name. Raises: 42846."""
     shared = scope.shared
-    own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
-    assert wanted is not None, "a table's row type"
+    source_row, target_row = (shared.catalog.row_type(oid) for oid in (row.type, target))
+    assert target_row is not None, "a table's row type"
     if isinstance(row, RowExpr):
         parts = {
-            name: (place, arg.type, arg.typmod)
-            for place, (name, arg) in enumerate(zip(row.names, row.args, strict=True))
+            name: (position, arg.type, arg.typmod)
+            for position, (name, arg) in enumerate(zip(row.names, row.args, strict=True))
         }
     else:
-        assert own is not None, "a table's row type"
-        parts = {c.name: (place, c.type_oid, c.typmod) for place, c in enumerate(fields_of(own))}
+        assert source_row is not None, "a table's row type"
+        parts = {c.name: (position, c.type_oid, c.typmod) for position, c in enumerate(fields_of(source_row))}
 
     def field(column: Column) -> Expression:
         value = field_of(shared, row, *parts[column.name]) if column.name in parts else None
-        made = None if value is None else coerce_to_target(scope, value, column.type_oid, -1, IMPLICIT)
-        if made is None:
+        converted = None if value is None else coerce_to_target(scope, value, column.type_oid, -1, IMPLICIT)
+        if converted is None:
             raise cannot_cast(scope, row.type, target)
-        return made
+        return converted
 
-    args = tuple(map(field, fields_of(wanted)))
+    args = tuple(map(field, fields_of(target_row)))
     stays_whole = shared.env.keep_conversions and isinstance(row, RowExpr) and row.whole
-    made = RowExpr(args, tuple(column.name for column in fields_of(wanted)), target, whole=stays_whole)
-    return made if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), made),), None, target)
+    converted = RowExpr(args, tuple(column.name for column in fields_of(target_row)), target, whole=stays_whole)
+    return converted if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), converted),), None, target)
 
 
 def _record_to_row(
@@ -262,19 +262,19 @@ def _record_to_row(
     if not isinstance(expression, RowExpr) or relation is None:
         raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
     given, count = expression.args, len(scope.shared.definition.columns(relation))
-    many = len(given) > count
-    if many or (len(given) < count and not scope.shared.is_stored):  # the type may have gained columns since
-        detail = "Input has too many columns." if many else "Input has too few columns."
+    has_too_many = len(given) > count
+    if has_too_many or (len(given) < count and not scope.shared.is_stored):  # the type may have gained columns since
+        detail = "Input has too many columns." if has_too_many else "Input has too few columns."
         raise cannot_cast(scope, oids.RECORD, target, location, detail=detail)
     args = []
     for number, (column, value) in enumerate(by_column(scope.shared, relation, given), 1):
         arg = value or Const(None, column.type_oid, column.typmod)
-        made = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
-        if made is None:
-            ends = f"{type_name(scope, arg.type)} to {type_name(scope, column.type_oid)}"
-            detail = f"Cannot cast type {ends} in column {number}."
+        coerced = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
+        if coerced is None:
+            type_pair = f"{type_name(scope, arg.type)} to {type_name(scope, column.type_oid)}"
+            detail = f"Cannot cast type {type_pair} in column {number}."
             raise cannot_cast(scope, oids.RECORD, target, location, detail=detail)
-        args.append(made)
+        args.append(coerced)
     return RowExpr(tuple(args), tuple(c.name for c in fields_of(relation)), target)
 
 
@@ -283,22 +283,22 @@ def _convert(
     expression: Expression,
     target: int,
     typmod: int,
-    way: pathways.Pathway,
+    path: pathways.Pathway,
     context: Coercion,
     location: int | None,
 ) -> Expression:
-    if way.kind == "relabel":
+    if path.kind == "relabel":
         if isinstance(expression, Const) and not scope.shared.env.keep_conversions:
             return Const(expression.value, target)
         return Relabel(expression, target)
-    if way.kind == "io":
+    if path.kind == "io":
         return IoCast(expression, target)
-    if way.kind == "function":
-        return _by_function(scope, expression, target, typmod, way.function, context, location)
-    if way.kind == "array":
+    if path.kind == "function":
+        return _by_function(scope, expression, target, typmod, path.function, context, location)
+    if path.kind == "array":
         source_element, element = pathways.element_of(expression.type), pathways.element_of(target)
         item = Placeholder(source_element)
-        inner = _by_own_cast(scope, item, element, context) or coerce_type(
+        inner = _apply_user_cast(scope, item, element, context) or coerce_type(
             scope, item, element, typmod, context, location
         )
         return ArrayCast(expression, inner, target)
@@ -372,7 +372,7 @@ def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope:
     return LengthCoercion(expression, target, typmod, context == EXPLICIT)
 
 
-def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Binding | None:
+def _user_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Binding | None:
     """The function and method of a user-defined cast (CREATE CAST), or None."""
     details = (context.name,)
     known = shared.definition.recall(Sort.CAST, (), ends, details)
@@ -387,16 +387,16 @@ def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Bindi
     return known
 
 
-def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
+def _apply_user_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
     """Convert `expression` with a user-defined cast. None if there is no such cast."""
-    found = _own_cast(scope.shared, (expression.type, target), context)
+    found = _user_cast(scope.shared, (expression.type, target), context)
     if found is None:
         return None
     if found.value != "f":
         return IoCast(expression, target) if found.value == "i" else Relabel(expression, target)
     row = proc_row(scope.shared, found.oid)
     assert row is not None, "a function is not dropped without its casts and their users"
-    if _stands_for(scope.shared, expression, row.proargtypes[0]):
+    if _is_usable_as(scope.shared, expression, row.proargtypes[0]):
         expression = coerce_type(scope, expression, row.proargtypes[0], -1, IMPLICIT)
     args = (expression, Const(-1, oids.INT4), Const(context == EXPLICIT, oids.BOOL))[: len(row.proargtypes)]
     if row.oid < FIRST_USER_OID:
@@ -408,22 +408,22 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
     )
 
 
-def with_own_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
+def with_user_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
     """Apply user-defined casts to text to the arguments of a function in `CASTING_TO_TEXT`.
 
     Such a function converts its arguments to text internally, and would ignore those casts.
     """
     if function not in CASTING_TO_TEXT:
         return args
-    return [(arg.type != oids.TEXT and _by_own_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
+    return [(arg.type != oids.TEXT and _apply_user_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
 
 
 def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, location: int | None) -> Expression:
     """Convert a value as CAST does. Raises: 42846 if there is no such cast."""
-    made = coerce_to_target(scope, value, target, typmod, EXPLICIT, location)
-    if made is None:
+    coerced = coerce_to_target(scope, value, target, typmod, EXPLICIT, location)
+    if coerced is None:
         raise cannot_cast(scope, value.type, target, location)
-    return made
+    return coerced
 
 
 def coerce_to_target(
@@ -437,13 +437,13 @@ def coerce_to_target(
     """`expression` as `target` with its modifier, or None when there is no such conversion."""
     if expression.type == target:
         return coerce_typmod(expression, typmod, context, scope)
-    own = _by_own_cast(scope, expression, target, context)
+    user_cast = _apply_user_cast(scope, expression, target, context)
     is_possible = can_coerce(expression.type, target, context)
-    if own is None and not is_possible and not _stands_for(scope.shared, expression, target):
+    if user_cast is None and not is_possible and not _is_usable_as(scope.shared, expression, target):
         fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,))
         return expression if fits else None
-    made = own or coerce_type(scope, expression, target, typmod, context, location)
-    return coerce_typmod(made, typmod, context, scope)
+    coerced = user_cast or coerce_type(scope, expression, target, typmod, context, location)
+    return coerce_typmod(coerced, typmod, context, scope)
 
 
 def bind_condition(scope: Scope, node: Node, clause: str, construct: str) -> Expression:
@@ -461,15 +461,15 @@ def coerce_to_specific(
 ) -> Expression:
     """Coerce the operand of a construct that accepts one type, such as LIMIT. It must not return a set."""
     if expression.type != target:
-        made = coerce_to_target(scope, expression, target, -1, ASSIGNMENT, location)
-        if made is None:
+        coerced = coerce_to_target(scope, expression, target, -1, ASSIGNMENT, location)
+        if coerced is None:
             raise scope.shared.error(
                 f"argument of {construct} must be type {type_name(scope, target)}, not type "
                 + type_name(scope, expression.type),
                 "42804",
                 location,
             )
-        expression = made
+        expression = coerced
     if returns_set(expression):
         raise scope.shared.error(f"argument of {construct} must not return a set", "42804", location)
     return expression

@@ -158,16 +158,16 @@ def common_type(types: Sequence[int]) -> int | tuple[int, int]:
     chosen = types[0]
     if chosen != oids.UNKNOWN and all(t == chosen for t in types):
         return chosen
-    settled = {oids.UNKNOWN, chosen}  # skip duplicates, as the list can have thousands of entries
+    seen = {oids.UNKNOWN, chosen}  # skip duplicates, as the list can have thousands of entries
     for candidate in types[1:]:
-        if candidate in settled:
+        if candidate in seen:
             continue
-        settled.add(candidate)
+        seen.add(candidate)
         if chosen != oids.UNKNOWN:
             if category(candidate) != category(chosen):
                 return chosen, candidate
             if is_preferred(chosen) or not can_coerce(chosen, candidate) or can_coerce(candidate, chosen):
                 continue
         chosen = candidate
-        settled = {oids.UNKNOWN, chosen}
+        seen = {oids.UNKNOWN, chosen}
     return oids.TEXT if chosen == oids.UNKNOWN else chosen

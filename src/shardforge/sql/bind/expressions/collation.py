@@ -40,25 +40,25 @@ from shardforge.sql.types.json.jsonpath import JsonPath
 COLLATION_FOR: Final = 3162
 """pg_collation_for("any"), whose result is computed at bind time."""
 _SIGNS: Final = ("lt", "le", "gt", "ge")
-_COMPARED: Final = ("text_{}", "bpchar{}", "name{}", "name{}text", "text{}name", "citext_{}", "jsonb_{}")
+_COMPARISON_PATTERNS: Final = ("text_{}", "bpchar{}", "name{}", "name{}text", "text{}name", "citext_{}", "jsonb_{}")
 _THREE_WAY: Final = ("bttextcmp", "bpcharcmp", "btnamecmp", "btnametextcmp", "bttextnamecmp", "citext_cmp", "jsonb_cmp")
 _OF_PARTS: Final = (*(f"{kind}_{sign}" for kind in ("array", "record") for sign in _SIGNS), "btarraycmp", "btrecordcmp")
-_OF_KEYS: Final = {
-    **{form.format(sign): f"bytea{sign}" for form in _COMPARED for sign in _SIGNS},
+_KEY_EQUIVALENTS: Final = {
+    **{form.format(sign): f"bytea{sign}" for form in _COMPARISON_PATTERNS for sign in _SIGNS},
     **dict.fromkeys(_THREE_WAY, "byteacmp"),
     **dict.fromkeys((*_OF_PARTS, "width_bucket_array"), ""),
 }
 """Maps each string comparison function to its equivalent on sort keys; "" if it accepts keys itself."""
-_EXTREMES: Final = frozenset(
+_MIN_MAX_FUNCTIONS: Final = frozenset(
     f"{kind}_{end}" for kind in ("text", "bpchar", "citext", "array", "record") for end in ("larger", "smaller")
 )
-_CASES: Final = ("lower", "upper", "initcap", "casefold")
+_CASE_FUNCTIONS: Final = ("lower", "upper", "initcap", "casefold")
 _BYTEA_EQUAL: Final = 1948  # the pg_proc oid of byteaeq
-_DECIDING: Final = frozenset(
+_ORDER_DEPENDENT_NODES: Final = frozenset(
     (tree.Call, tree.SortKey, tree.RowCompare, tree.ScalarArrayOp, tree.MinMax, tree.AggregateCall)
 )
-_CHANGES: Final = frozenset((tree.Insert, tree.Update, tree.Delete))
-_DEFINITIONS: Final = frozenset(("generated", "checks", "index_expressions", "index_predicates"))
+_DML_NODES: Final = frozenset((tree.Insert, tree.Update, tree.Delete))
+_STORED_EXPRESSION_FIELDS: Final = frozenset(("generated", "checks", "index_expressions", "index_predicates"))
 """The fields of a DML node that hold its table's stored expressions."""
 
 
@@ -67,15 +67,15 @@ def ordered[T](bound: T, shared: Shared, table: Table | None = None) -> T:
 
     Pass `table` if the tree is a stored expression of that table. Raises: 42P21, 42P22, 0A000.
     """
-    texts = derivation(bound, shared, table)
-    if texts is None:
+    collations = derivation(bound, shared, table)
+    if collations is None:
         return bound
-    made: Any = _Ordering(texts, shared).apply(bound)
-    if type(made) is tree.Query:
-        made = replace(made, outputs=_described(made.outputs, texts))
-    elif isinstance(made, tree.Change) and made.returning:
-        made = replace(made, returning=_described(made.returning, texts))
-    return made  # type: ignore[no-any-return]  # a tree of the same kind
+    rewritten: Any = _Ordering(collations, shared).apply(bound)
+    if type(rewritten) is tree.Query:
+        rewritten = replace(rewritten, outputs=_annotate_collations(rewritten.outputs, collations))
+    elif isinstance(rewritten, tree.Change) and rewritten.returning:
+        rewritten = replace(rewritten, returning=_annotate_collations(rewritten.returning, collations))
+    return rewritten  # type: ignore[no-any-return]  # a tree of the same kind
 
 
 def ordered_around(value: Expression, shared: Shared, wrap: Callable[[Expression], Expression]) -> Expression:
@@ -93,7 +93,7 @@ def derivation(bound: object, shared: Shared, table: Table | None = None) -> Der
     return Derivation(nodes(bound), shared, default, letters, stored=table is not None)
 
 
-def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple[tree.OutputColumn, ...]:
+def _annotate_collations(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple[tree.OutputColumn, ...]:
     """The result columns, annotated with their collations."""
     found = ((one, texts.of_output(one), texts.of_fields(tree.ColumnRef(one.column, one.type))) for one in columns)
     return tuple(
@@ -117,8 +117,8 @@ def _defaults(shared: Shared, table: Table | None) -> tuple[str | None, Letters]
 class _Ordering:
     """Rewrites one tree to compare sort keys."""
 
-    def __init__(self, texts: Derivation, shared: Shared) -> None:
-        self._texts = texts
+    def __init__(self, collations: Derivation, shared: Shared) -> None:
+        self._derivation = collations
         self._shared = shared
         self._made: dict[int, Any] = {}
         """Rewritten nodes by the id() of the original, so that a shared node remains shared."""
@@ -144,28 +144,28 @@ class _Ordering:
         yield_point()
         change = None
         if self._shared.by_language:
-            self._texts.check_conflicts(node)
-            change = change_of(node, self._texts.equality, self._shared.new_column)
-        if change is None and type(node) in _DECIDING:
+            self._derivation.check_conflicts(node)
+            change = change_of(node, self._derivation.equality, self._shared.new_column)
+        if change is None and type(node) in _ORDER_DEPENDENT_NODES:
             change = self._change(node)
-        if change is None and self._texts.letters.ascii_collation:
+        if change is None and self._derivation.letters.ascii_collation:
             change = _with_ascii_path(node)
         updates = {}
         for name in names:
             if before := getattr(node, name):
-                is_stored = name in _DEFINITIONS and type(node) in _CHANGES
-                after = (self._of_table(node.table) if is_stored else self).apply(before)
+                is_stored = name in _STORED_EXPRESSION_FIELDS and type(node) in _DML_NODES
+                after = (self._for_table(node.table) if is_stored else self).apply(before)
                 if after is not before:
                     updates[name] = after
-        made = replace(node, **updates) if updates else node
-        return made if change is None else change(made)
+        rewritten = replace(node, **updates) if updates else node
+        return rewritten if change is None else change(rewritten)
 
-    def _of_table(self, table: Table) -> _Ordering:
+    def _for_table(self, table: Table) -> _Ordering:
         return _Ordering(Derivation((), self._shared, *_defaults(self._shared, table), stored=True), self._shared)
 
     def _change(self, node: Any) -> Change | None:
         """The rewrite for an order-dependent node, or None. It is applied after the node's children are rewritten."""
-        order_for = self._texts.order
+        order_for = self._derivation.order
         match node:
             case tree.Call():
                 return self._call(node)
@@ -173,12 +173,12 @@ class _Ordering:
                 return lambda made: replace(made, expression=keyed(made.expression, order))
             case tree.RowCompare(left=lefts, right=rights, procs=procs):
                 pairs = zip(lefts, rights, procs, strict=True)
-                orders = [order_for((a, b)) if source_of(less) in _OF_KEYS else "" for a, b, (less, _) in pairs]
-                return (lambda made: _rows_compared(made, orders)) if any(orders) else None
-            case tree.ScalarArrayOp(proc=proc, left=left, array=array) if source_of(proc) in _OF_KEYS:
+                orders = [order_for((a, b)) if source_of(less) in _KEY_EQUIVALENTS else "" for a, b, (less, _) in pairs]
+                return (lambda made: _rewrite_row_compare(made, orders)) if any(orders) else None
+            case tree.ScalarArrayOp(proc=proc, left=left, array=array) if source_of(proc) in _KEY_EQUIVALENTS:
                 if order := order_for((left, array)):
                     return lambda op: replace(
-                        op, proc=_of_keys(proc).oid, left=keyed(op.left, order), array=keyed(op.array, order)
+                        op, proc=_key_equivalent(proc).oid, left=keyed(op.left, order), array=keyed(op.array, order)
                     )
             case tree.ScalarArrayOp(proc=proc, left=left, array=array):
                 return self._variant(proc, (left, array))
@@ -189,57 +189,57 @@ class _Ordering:
         return None
 
     def _call(self, call: tree.Call) -> Change | None:
-        texts, args = self._texts, call.args
+        collations, args = self._derivation, call.args
         if call.proc >= FIRST_USER_OID:
-            name = texts.of_arguments(args)
-            fields = [texts.of_fields(arg) if arg.type == oids.RECORD else () for arg in args]
+            name = collations.of_arguments(args)
+            fields = [collations.of_fields(arg) if arg.type == oids.RECORD else () for arg in args]
             if not name and not any(fields):
                 return None
             return lambda made: replace(made, collation=name, args=tuple(map(_with_collations, made.args, fields)))
         if call.proc == COLLATION_FOR:
-            answer = tree.Const(texts.name_of(args[0]), oids.TEXT)
-            return lambda made: replace(made, args=(answer,))
+            name_const = tree.Const(collations.name_of(args[0]), oids.TEXT)
+            return lambda made: replace(made, args=(name_const,))
         source = source_of(call.proc)
-        if source in _OF_KEYS and (compared := texts.order(args)):
-            row = _of_keys(call.proc)
+        if source in _KEY_EQUIVALENTS and (compared := collations.order(args)):
+            row = _key_equivalent(call.proc)
             return lambda c: replace(c, proc=row.oid, name=row.proname, args=tuple(keyed(a, compared) for a in c.args))
         if variant := self._variant(call.proc, args):
             return variant
         order: Order = ""
-        if source in _EXTREMES or source.startswith("array_sort"):
-            order = texts.order(args)
-        elif source in _CASES:
+        if source in _MIN_MAX_FUNCTIONS or source.startswith("array_sort"):
+            order = collations.order(args)
+        elif source in _CASE_FUNCTIONS:
             order = self._case_locale(args)
         return (lambda made: tree.CollatedCall(made.name, made.args, order, made.type)) if order else None
 
     def _variant(self, proc: int, args: Sequence[Expression]) -> Change | None:
         """The rewrite that selects a function's variant for the character classes of the arguments' collation."""
-        texts, source = self._texts, source_of(proc)
+        collations, source = self._derivation, source_of(proc)
         if not ctypes.classifies(proc, source):
-            if not (texts.letters.ascii_ctype and _finds_words(proc)):
+            if not (collations.letters.ascii_ctype and _follows_ctype(proc)):
                 return None
             return lambda made: replace(made, proc=ctypes.with_ctype(proc, ctypes.ASCII))
-        if texts.is_ascii(args):
+        if collations.is_ascii(args):
             return lambda made: replace(made, proc=ctypes.with_ctype(proc, ctypes.ASCII))
-        is_followed = texts.knows_ctypes or not texts.stored
-        if is_followed and ctypes.ILIKE.fullmatch(source) and has_dotless_i(self._case_locale(args)):
+        follows_locale = collations.knows_ctypes or not collations.stored
+        if follows_locale and ctypes.ILIKE.fullmatch(source) and has_dotless_i(self._case_locale(args)):
             return lambda made: replace(made, proc=ctypes.with_ctype(proc, ctypes.TURKISH))
         return None
 
     def _case_locale(self, args: Sequence[Expression]) -> str:
-        texts = self._texts
+        texts = self._derivation
         return "" if texts.default is None else case_locale(order_of(texts.of_arguments(args), texts.default))
 
     def _aggregate(self, call: tree.AggregateCall) -> Change | None:
         if call.name in ("min", "max") and call.proc < FIRST_USER_OID:
-            order = self._texts.order(call.args)
+            order = self._derivation.order(call.args)
             return (lambda made: replace(made, order=order)) if order else None
         if call.direct_args and pgdata.aggregates()[call.proc].aggkind == "h":
-            shared = [self._texts.order(pair) for pair in zip(call.direct_args, call.args, strict=True)]
-            return lambda made: _ranked(made, shared)
+            pair_orders = [self._derivation.order(pair) for pair in zip(call.direct_args, call.args, strict=True)]
+            return lambda made: _rewrite_hypothetical(made, pair_orders)
         if not call.distinct or call.name == "count":
             return None
-        orders = tuple(self._texts.order((arg,)) for arg in call.args)
+        orders = tuple(self._derivation.order((arg,)) for arg in call.args)
         return (lambda made: replace(made, orders=orders)) if any(orders) else None
 
 
@@ -268,7 +268,7 @@ def _ascii_path(path: Expression) -> Expression:
     return tree.CollatedCall("ascii_path", (path,), "", oids.JSONPATH)
 
 
-def _finds_words(proc: int) -> bool:
+def _follows_ctype(proc: int) -> bool:
     """Whether a function follows LC_CTYPE instead of a collation. Raises: 0A000 if it has no ASCII variant."""
     row = pgdata.proc_by_oid(proc)
     if row is not None and row.proname in ctypes.INSPECTING_WORDS:
@@ -276,8 +276,8 @@ def _finds_words(proc: int) -> bool:
     return row is not None and ctypes.FINDING_WORDS.fullmatch(row.proname) is not None
 
 
-def _of_keys(proc: int) -> pgdata.ProcRow:
-    name = _OF_KEYS[source_of(proc)]
+def _key_equivalent(proc: int) -> pgdata.ProcRow:
+    name = _KEY_EQUIVALENTS[source_of(proc)]
     row = pgdata.procs_named(name)[0] if name else pgdata.proc_by_oid(proc)
     assert row is not None, "PostgreSQL has it"
     return row
@@ -290,16 +290,16 @@ def _with_collations(value: Expression, fields: tuple[str, ...]) -> Expression:
     return tree.CollatedCall("collated_row", (value, tree.Const(fields, oids.INTERNAL)), "", oids.RECORD)
 
 
-def _ranked(call: tree.AggregateCall, orders: Sequence[Order]) -> tree.AggregateCall:
+def _rewrite_hypothetical(call: tree.AggregateCall, orders: Sequence[Order]) -> tree.AggregateCall:
     """Rewrite a hypothetical-set aggregate so that each direct argument and its sort column use the same order."""
     columns = map(keyed, call.args, orders)
     keys = tuple(replace(key, expression=column) for key, column in zip(call.order_by, columns, strict=True))
     return replace(call, direct_args=tuple(map(keyed, call.direct_args, orders)), order_by=keys)
 
 
-def _rows_compared(compared: tree.RowCompare, orders: Sequence[Order]) -> tree.RowCompare:
+def _rewrite_row_compare(compared: tree.RowCompare, orders: Sequence[Order]) -> tree.RowCompare:
     procs = tuple(
-        (_of_keys(less).oid, _BYTEA_EQUAL) if order and _OF_KEYS[source_of(less)] else (less, equal)
+        (_key_equivalent(less).oid, _BYTEA_EQUAL) if order and _KEY_EQUIVALENTS[source_of(less)] else (less, equal)
         for (less, equal), order in zip(compared.procs, orders, strict=True)
     )
     left, right = tuple(map(keyed, compared.left, orders)), tuple(map(keyed, compared.right, orders))

@@ -50,22 +50,22 @@ def _bind_column_ref(scope: Scope, node: Node) -> Expression:
     if meanings is not None and (referent := _referent(scope, names_of(fields), location)) is not None:
         meanings.referents[id(node)] = referent
         if referent.column is not None:
-            _note_columns(scope, meanings, node, [(referent.visible, referent.column)])
+            _record_columns(scope, meanings, node, [(referent.visible, referent.column)])
     if len(fields) == 1:
         first = fields[0]
         if "String" not in first:
             raise _star_misplaced(scope, location)
-        return _bare(scope, first["String"].get("sval", ""), location)
+        return _bind_unqualified(scope, first["String"].get("sval", ""), location)
     names = names_of(fields)
     if names[-1] == "*":
         found, _ = resolve_qualifier(scope, names, location)
         if found is None:
-            variable = _or_variable(scope, names[:-1], None, location)
+            variable = _column_or_variable(scope, names[:-1], None, location)
             if variable is not None:
                 return variable
             raise missing_relation(scope, names[-2], location)
         return whole_row(scope, *found, location)
-    return _qualified(scope, names, location)
+    return _bind_qualified(scope, names, location)
 
 
 def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
@@ -85,7 +85,7 @@ def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
     return None if row is None else Referent(row[1], row[1].item.scalar)
 
 
-def _note_columns(
+def _record_columns(
     scope: Scope, meanings: Resolutions, node: Node, columns: list[tuple[NamespaceEntry, RangeColumn]]
 ) -> None:
     """For a new definition, record the columns that a name or `*` refers to, and their qualified names."""
@@ -113,20 +113,20 @@ def _star_misplaced(scope: Scope, location: int | None) -> QueryError:
     return scope.shared.error('row expansion via "*" is not supported here', "0A000", location)
 
 
-def _bare(scope: Scope, name: str, location: int) -> Expression:
-    if scope.clause in _NO_COLUMNS:
-        raise scope.shared.error(_NO_COLUMNS[scope.clause], "0A000", location)
-    found = _or_variable(scope, [name], find_column(scope, name, location), location)
+def _bind_unqualified(scope: Scope, name: str, location: int) -> Expression:
+    if scope.clause in _COLUMN_REF_ERRORS:
+        raise scope.shared.error(_COLUMN_REF_ERRORS[scope.clause], "0A000", location)
+    found = _column_or_variable(scope, [name], find_column(scope, name, location), location)
     if found is not None:
         return found
     row = find_relation(scope, None, name, location)
     if row is not None:
-        home, visible = row
-        return whole_row(scope, home, visible, location)
+        item_scope, visible = row
+        return whole_row(scope, item_scope, visible, location)
     raise missing_column(scope, name, location)
 
 
-def _or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
+def _column_or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
     """In a routine's body, choose between `column`, which the name may have resolved to, and a variable of that name.
 
     Raises: 42702 if both exist and neither is preferred.
@@ -136,7 +136,7 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
         return column
     if scope.shared.definition.routine and len(names) > 1:
         is_parameter = len(names) == 2 and variables.is_labelled_input(names)
-        row = None if is_parameter else _or_variable(scope, names[:-1], None, location)
+        row = None if is_parameter else _column_or_variable(scope, names[:-1], None, location)
         if row is not None and is_row_type(row.type):
             return select_field(scope, row, names[-1], location)
     variable = variables.find(names, scope.shared.catalog)
@@ -147,10 +147,10 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
             location,
             detail="It could refer to either a PL/pgSQL variable or a table column.",
         )
-    return column if variable is None else scope.shared.meet_variable(variable)
+    return column if variable is None else scope.shared.note_variable(variable)
 
 
-_NO_COLUMNS = {
+_COLUMN_REF_ERRORS = {
     "default": "cannot use column reference in DEFAULT expression",
     "parameter": "cannot use column references here",
 }
@@ -198,9 +198,9 @@ def _system_column(scope: Scope, name: str, location: int | None) -> Expression 
     if not tables:
         return None
     level, visible = tables[0]
-    if len([v for home, v in tables if home is level]) > 1:
+    if len([v for item_scope, v in tables if item_scope is level]) > 1:
         raise scope.shared.error(f'column reference "{name}" is ambiguous', "42702", location)
-    return _system_of(scope, level, visible.item, name, location)
+    return _item_system_column(scope, level, visible.item, name, location)
 
 
 def _is_stored(item: RangeItem) -> bool:
@@ -208,19 +208,19 @@ def _is_stored(item: RangeItem) -> bool:
     return item.table is not None or isinstance(item, VirtualItem)
 
 
-def _system_of(scope: Scope, home: Scope, item: RangeItem, name: str, location: int | None) -> Expression:
+def _item_system_column(scope: Scope, home: Scope, item: RangeItem, name: str, location: int | None) -> Expression:
     attnum, type_oid = SYSTEM_COLUMNS[name]
     scope.shared.names_ctid |= name == "ctid"
     if item.table is not None:
         scope.shared.env.needs.system_column(item.table.id, attnum)
     if isinstance(item, RowItem):
-        return _of_row(scope, home, item, name, location)
+        return _row_system_column(scope, home, item, name, location)
     if attnum != -6 and isinstance(item, VirtualItem):
         return Const(Tid(0) if name == "ctid" else 0, type_oid)
     return scope.use(item.system_column(name, attnum, type_oid), home, location)
 
 
-def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int | None) -> Expression:
+def _row_system_column(scope: Scope, item_scope: Scope, item: RowItem, name: str, location: int | None) -> Expression:
     """A system column of a `RowItem`: derived from its stored columns if possible, otherwise 0."""
     type_oid = SYSTEM_COLUMNS[name][1]
     assert item.table is not None, "a row at hand is a table's"
@@ -228,7 +228,7 @@ def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int |
         return ColumnRef(item.owner, type_oid)
     if name == "tableoid":
         owner = next((column for column in item.columns if column.attnum == OWNER_COLUMN), None)
-        return Const(item.table.id, type_oid) if owner is None else scope.use(owner, home, location)
+        return Const(item.table.id, type_oid) if owner is None else scope.use(owner, item_scope, location)
     if name == "xmax" and item.xmax is not None:
         return ColumnRef(item.xmax, type_oid)
     if name not in ("ctid", "xmin"):
@@ -238,7 +238,7 @@ def _of_row(scope: Scope, home: Scope, item: RowItem, name: str, location: int |
     by_number = {column.attnum: column for column in item.columns}
     virtual = {column.id for column in item.table.columns if column.virtual}
     args = tuple(
-        Const(None, oid) if attnum in virtual else scope.use(by_number[attnum], home, location)
+        Const(None, oid) if attnum in virtual else scope.use(by_number[attnum], item_scope, location)
         for attnum, oid in item.table.layouts[-1]
     )
     return RowFact(name, item.table, args, type_oid)
@@ -258,7 +258,7 @@ def find_relation(
     scope: Scope, schema: str | None, name: str, location: int | None
 ) -> tuple[Scope, NamespaceEntry] | None:
     """Resolve a relation name to a FROM item. Raises: 42P09."""
-    wanted = 0
+    relation_id = 0
     if schema is not None:
         try:
             relation = scope.shared.definition.relation(
@@ -268,7 +268,7 @@ def find_relation(
             return None
         if relation is None:
             return None
-        wanted = relation.id
+        relation_id = relation.id
     for level in scope.levels():
         found: NamespaceEntry | None = None
         for visible in level.namespace:
@@ -276,7 +276,7 @@ def find_relation(
                 continue
             if visible.lateral_only and not level.lateral_active:
                 continue
-            if schema is not None and (visible.item.relation_id != wanted or visible.item.aliased):
+            if schema is not None and (visible.item.relation_id != relation_id or visible.item.aliased):
                 continue
             if found is not None:
                 raise scope.shared.error(f'table reference "{name}" is ambiguous', "42P09", location)
@@ -298,16 +298,16 @@ def column_of(scope: Scope, home: Scope, visible: NamespaceEntry, name: str, loc
     if found is not None:
         return scope.use(found, home, location)
     if name in SYSTEM_COLUMNS and _is_stored(visible.item):
-        return scope.if_present(visible, home, _system_of(scope, home, visible.item, name, location))
+        return scope.if_present(visible, home, _item_system_column(scope, home, visible.item, name, location))
     return None
 
 
-def _qualified(scope: Scope, names: list[str], location: int) -> Expression:
-    if scope.clause in _NO_COLUMNS:
-        raise scope.shared.error(_NO_COLUMNS[scope.clause], "0A000", location)
+def _bind_qualified(scope: Scope, names: list[str], location: int) -> Expression:
+    if scope.clause in _COLUMN_REF_ERRORS:
+        raise scope.shared.error(_COLUMN_REF_ERRORS[scope.clause], "0A000", location)
     found, column = resolve_qualifier(scope, names, location)
     expression = None if found is None else column_of(scope, *found, column, location)
-    expression = _or_variable(scope, names, expression, location)
+    expression = _column_or_variable(scope, names, expression, location)
     if expression is not None:
         return expression
     if found is not None:
@@ -343,8 +343,8 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
     stored = STORED_FIELD.fullmatch(name)
     shape = known_fields(scope.shared, base)
     if shape is not None:
-        for offset, (own, type_oid, typmod) in enumerate(shape):
-            if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
+        for offset, (field_name, type_oid, typmod) in enumerate(shape):
+            if field_name == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
                 return named_field(scope.shared, base, offset, type_oid, typmod)
     if base.type == oids.RECORD:
         raise scope.shared.error(f'could not identify column "{name}" in record data type', "42703", location)
@@ -361,33 +361,33 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
     return computed
 
 
-def whole_row(scope: Scope, home: Scope, visible: NamespaceEntry, location: int | None) -> Expression:
+def whole_row(scope: Scope, item_scope: Scope, visible: NamespaceEntry, location: int | None) -> Expression:
     """A FROM item's row as one value; NULL where an outer join found no row."""
     item = visible.item
     if item.scalar is not None:
-        return scope.use(item.scalar, home, location)
+        return scope.use(item.scalar, item_scope, location)
     row_type = visible.row_type or item.row_type
     columns = [c for c in visible.columns if not c.hidden and (c.name or row_type)]
     # A table's row keeps the field names of its type, regardless of column aliases.
     own = relation_fields(scope.shared, row_type) if row_type else None
     row = RowExpr(
-        tuple(scope.use(column, home, location) for column in columns),
+        tuple(scope.use(column, item_scope, location) for column in columns),
         tuple(field[0] for field in own) if own and len(own) == len(columns) else tuple(c.name for c in columns),
         row_type or oids.RECORD,
         whole=True,
     )
     if not item.nullable:
-        return scope.if_present(visible, home, row)
+        return scope.if_present(visible, item_scope, row)
     if isinstance(item, JoinItem):
         raise scope.shared.unsupported("a whole-row reference to a join on the nullable side of another", location)
-    key = scope.use(item.presence(), home, location)
+    key = scope.use(item.presence(), item_scope, location)
     return Case(((NullTest(key, negated=True), row),), None, row.type)
 
 
 def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
     """The columns of `*` or `qualifier.*`, with their names."""
     names, location = names_of(node["fields"]), node.get("location", 0)
-    home = scope
+    item_scope = scope
     if len(names) == 1:
         items = [visible for visible in scope.namespace if visible.unqualified]
         if not items:
@@ -395,11 +395,11 @@ def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
     else:
         row, _ = resolve_qualifier(scope, names, location)
         if row is None:
-            variable = _or_variable(scope, names[:-1], None, location)
+            variable = _column_or_variable(scope, names[:-1], None, location)
             if variable is not None:
                 return list(expand_row(scope, variable, location))
             raise missing_relation(scope, names[-2], location)
-        home, visible = row
+        item_scope, visible = row
         items = [visible]
     columns = [
         (visible, column) for visible in items for column in visible.columns if column.name and not column.hidden
@@ -407,8 +407,8 @@ def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
     meanings = scope.shared.env.meanings
     if meanings is not None:
         meanings.stars[id(node)] = [Referent(*column) for column in columns]
-        _note_columns(scope, meanings, node, columns)
-    return [(column.name, scope.use(column, home, location)) for _, column in columns]
+        _record_columns(scope, meanings, node, columns)
+    return [(column.name, scope.use(column, item_scope, location)) for _, column in columns]
 
 
 def expand_row(scope: Scope, base: Expression, location: int | None) -> Iterator[tuple[str, Expression]]:
@@ -442,7 +442,7 @@ def _bind_indirection(scope: Scope, node: Node) -> Expression:
         if row is not None and isinstance(base, (RowExpr, Case)) and base.type != oids.RECORD:
             shape = known_fields(scope.shared, base) or ()
             if name not in [own for own, _, _ in shape] and call_on_row(scope, base, name, location) is None:
-                shown = f"{names_of(row['fields'])[-1]}.{name}"
-                raise scope.shared.error(f"column {shown} does not exist", "42703", location)
+                qualified_name = f"{names_of(row['fields'])[-1]}.{name}"
+                raise scope.shared.error(f"column {qualified_name} does not exist", "42703", location)
         base = select_field(scope, base, name, location)
     return subscript(scope, base, pending, location) if pending else base

@@ -22,14 +22,14 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
 
-def _forbidding_sets(scope: Scope, construct: str) -> str:
+def _forbid_srfs(scope: Scope, construct: str) -> str:
     before, scope.srf_forbidden = scope.srf_forbidden, construct
     return before
 
 
 @binds("CaseExpr")
 def _bind_case(scope: Scope, node: Node) -> Expression:
-    before = _forbidding_sets(scope, "CASE")
+    before = _forbid_srfs(scope, "CASE")
     subject_node = node.get("arg")
     subject = None
     if subject_node is not None:
@@ -65,14 +65,14 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
             otherwise = None  # same as no ELSE
     typmod = common_typmod(parts, target)
     calls = (part for part in nodes(subject) if isinstance(part, Call))
-    once = any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
-    return Case(whens, otherwise, target, typmod, subject if once else None)
+    evaluate_once = any(call.volatile == "v" or call.proc >= FIRST_USER_OID for call in calls)
+    return Case(whens, otherwise, target, typmod, subject if evaluate_once else None)
 
 
 def _common_arguments(scope: Scope, node: Node, construct: str) -> tuple[tuple[Expression, ...], int, int]:
     before = scope.srf_forbidden
     if construct == "COALESCE":  # GREATEST and LEAST allow set-returning arguments
-        _forbidding_sets(scope, construct)
+        _forbid_srfs(scope, construct)
     args = [bind(scope, arg) for arg in node["args"]]
     scope.srf_forbidden = before
     locations = [location_of(arg) for arg in node["args"]]
@@ -90,6 +90,6 @@ def _bind_coalesce(scope: Scope, node: Node) -> Expression:
 @binds("MinMaxExpr")
 def _bind_min_max(scope: Scope, node: Node) -> Expression:
     greatest = node.get("op", "IS_GREATEST") == "IS_GREATEST"
-    made, target, typmod = _common_arguments(scope, node, "GREATEST" if greatest else "LEAST")
+    coerced, target, typmod = _common_arguments(scope, node, "GREATEST" if greatest else "LEAST")
     require_order(scope, target, node.get("location", 0), comparison=True)
-    return MinMax(greatest, made, target, typmod)
+    return MinMax(greatest, coerced, target, typmod)

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.descriptors import Column, RowType, fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.datetime.relative_literals import DATETIMES, depends_on_now
-from shardforge.sql.types.integers import written_oid
+from shardforge.sql.types.integers import parse_numeric_oid
 from shardforge.sql.types.record import check_count, parse_record
 from shardforge.sql.types.registry import (
     apply_typmod,
@@ -102,7 +102,7 @@ def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
         hint = "Write to_regrole('name') to look the role up at each use."
         raise unsupported("a constant of the type regrole in a view, policy, rule or body", hint=hint)
     known = definition.recall(Sort.CONSTANT, (text,), (target,))
-    if known is not None and (definition.is_expression or written_oid(text) is None):  # see `references`
+    if known is not None and (definition.is_expression or parse_numeric_oid(text) is None):  # see `references`
         return known.oid
     with shared.within({}):  # keep a signature's type names out of the definition
         oid = lookup_reg_literal(shared, target, text)
@@ -130,18 +130,18 @@ def _row(shared: Shared, text: str, row: RowType) -> Expression:
 
 
 def _field(shared: Shared, text: str | None, column: Column) -> Expression:
-    read = _read(shared, text, column.type_oid, column.typmod, is_part=True)
-    if isinstance(read, Const):
+    parsed = _read(shared, text, column.type_oid, column.typmod, is_part=True)
+    if isinstance(parsed, Const):
         try:
-            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
+            value = apply_typmod(column.type_oid, column.typmod, parsed.value, False)
         except QueryError:
             if not shared.definition.is_fixed:
                 raise
-            return read  # the column was narrowed; PostgreSQL keeps the value too
+            return parsed  # the column was narrowed; PostgreSQL keeps the value too
         return Const(value, column.type_oid, column.typmod)
-    if isinstance(read, IoCast) and column.typmod >= 0:
-        return LengthCoercion(read, column.type_oid, column.typmod, False)
-    return read
+    if isinstance(parsed, IoCast) and column.typmod >= 0:
+        return LengthCoercion(parsed, column.type_oid, column.typmod, False)
+    return parsed
 
 
 def by_column[T](shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:

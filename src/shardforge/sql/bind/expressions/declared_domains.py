@@ -18,12 +18,12 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.expressions.domain_nulls import EVERYWHERE, NOWHERE, NullPaths
-from shardforge.sql.bind.expressions.sources import made_columns
+from shardforge.sql.bind.expressions.sources import computed_columns
 from shardforge.sql.bind.query.from_items import TableItem, VirtualItem
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Call, ColumnId, Const, Expression
-from shardforge.sql.bind.typenames import WrittenType, type_below_domain
+from shardforge.sql.bind.typenames import WrittenType, domain_base_type
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View, fields_of
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import outputs
@@ -34,17 +34,17 @@ from shardforge.sql.types.registry import is_array, is_row_type
 
 WITH_DOMAINS: Final = "withDomains"
 """Marks a SelectStmt whose output columns must report their domains. Those of a view's query always do."""
-_ASKING: Final = POPULATING | {"pg_typeof"}
+_NEEDS_DOMAIN: Final = POPULATING | {"pg_typeof"}
 _ELEMENTS: Final = (oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY)
 _ARRAYS: Final = (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY)
 
 
-def heeding_domain(scope: Scope, call: Call) -> Expression:
+def with_domain_argument(scope: Scope, call: Call) -> Expression:
     """Pass the first argument's domain to a function that needs it, such as pg_typeof.
 
     Other calls are returned unchanged, as are calls in text that will be stored and bound again.
     """
-    if call.name not in _ASKING or call.proc >= FIRST_USER_OID:
+    if call.name not in _NEEDS_DOMAIN or call.proc >= FIRST_USER_OID:
         return call
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text can be bound without a catalog
     domain = 0 if catalog is None or scope.shared.env.keep_conversions else Domains(scope).of(call.args[0])
@@ -77,15 +77,15 @@ def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
     checked: Domains | None = None
     for column in query.outputs:
         domain = domains.of(column.column)
-        below = _type_below(scope.shared.catalog, domain)
-        if below is None or below.oid != column.type:
+        base = _base_type(scope.shared.catalog, domain)
+        if base is None or base.oid != column.type:
             columns.append(column)
             continue
         if checked is None:
             checked = Domains(scope, checked=True)
             checked.note(walk.nodes(query.root))
         is_checked = checked.of(column.column) == domain
-        columns.append(replace(column, domain=domain, typmod=below.typmod, is_checked=is_checked))
+        columns.append(replace(column, domain=domain, typmod=base.typmod, is_checked=is_checked))
     return replace(query, outputs=tuple(columns))
 
 
@@ -95,12 +95,12 @@ def differ_in_domain(scope: Scope, one: Expression, other: Expression) -> bool:
     return domains.of(one) != domains.of(other)
 
 
-def _type_below(catalog: CatalogSnapshot, domain: int) -> WrittenType | None:
+def _base_type(catalog: CatalogSnapshot, domain: int) -> WrittenType | None:
     """A domain's base type. None for no domain, and for an array of a domain over an array (unsupported)."""
     found = catalog.domain_by_id(domain) if domain else None
     if found is None or (domain % 2 and is_array(found.type_oid)):
         return None
-    return type_below_domain(catalog, domain, "", array=False)
+    return domain_base_type(catalog, domain, "", array=False)
 
 
 class DomainCollation(str):
@@ -138,7 +138,7 @@ class Domains:
                 for row in (node.row,) if conflict is None else (node.row, conflict.existing, conflict.excluded):
                     self._known.update((row[c.id], c.domain) for c in node.table.columns if c.id in row)
                     self._stored.update(row.values())
-            for column, (first, *others) in made_columns(node):
+            for column, (first, *others) in computed_columns(node):
                 if column != (first if isinstance(first, int) else getattr(first, "column", None)):
                     self._sources[column] = first, *others
 
@@ -177,11 +177,11 @@ class Domains:
                 return domain if value.kind == "scalar" else _array_over(domain)
         return 0
 
-    def null_paths(self, value: Any, type_oid: int, domain: int, passed: tuple[ColumnId, ...] = ()) -> NullPaths:
+    def null_paths(self, value: Any, type_oid: int, domain: int, visited: tuple[ColumnId, ...] = ()) -> NullPaths:
         """The parts of an expression or column that already have the target's domains, so that a NULL there is exempt.
 
-        The target has the type `type_oid` and the domain `domain`. `passed` lists the columns visited so far, because a
-        recursive query refers to itself.
+        The target has the type `type_oid` and the domain `domain`. `visited` lists the columns visited so far, because
+        a recursive query refers to itself.
         """
         if domain and self.of(value) == domain:
             return EVERYWHERE
@@ -189,20 +189,20 @@ class Domains:
         if row is None:
             return NOWHERE
         fields = fields_of(row)
-        all_fields: NullPaths = frozenset((place,) for place in range(len(fields)))
+        all_fields: NullPaths = frozenset((offset,) for offset in range(len(fields)))
         if isinstance(value, tree.RowExpr) and len(value.args) == len(fields):
             parts = (
-                self.null_paths(arg, f.type_oid, f.domain, passed) for arg, f in zip(value.args, fields, strict=True)
+                self.null_paths(arg, f.type_oid, f.domain, visited) for arg, f in zip(value.args, fields, strict=True)
             )
-            return frozenset((place, *path) for place, paths in enumerate(parts) for path in paths)
+            return frozenset((offset, *path) for offset, paths in enumerate(parts) for path in paths)
         if isinstance(value, tree.FieldChecks | tree.DomainCast):
             return all_fields
         column = value.column if isinstance(value, tree.ColumnRef) else value
-        if not isinstance(column, int) or column in passed:
+        if not isinstance(column, int) or column in visited:
             return NOWHERE
         own = ColumnId(column)
         self._of_column(own)
-        found = [self.null_paths(one, type_oid, domain, (*passed, own)) for one in self._sources.get(own, ())]
+        found = [self.null_paths(one, type_oid, domain, (*visited, own)) for one in self._sources.get(own, ())]
         return found[0].intersection(*found[1:]) if found else all_fields if own in self._stored else NOWHERE
 
     def collation_of(self, value: Expression) -> str:
@@ -230,8 +230,8 @@ class Domains:
             return self._shared.variables.field_domain(row.index, offset, catalog, checked=self._checked)
         if isinstance(row, tree.Subquery) and row.kind == "scalar":  # as in SET (a, b) = (SELECT ...)
             self.note(walk.nodes(row.query.root))
-            made = self._sources.get(row.query.outputs[0].column, ())
-            return self.of(made[0].args[offset]) if len(made) == 1 and isinstance(made[0], tree.RowExpr) else 0
+            sources = self._sources.get(row.query.outputs[0].column, ())
+            return self.of(sources[0].args[offset]) if len(sources) == 1 and isinstance(sources[0], tree.RowExpr) else 0
         known = catalog.routines.get(row.proc) if isinstance(row, tree.Call) else None
         declared = () if known is None else outputs(known.routine)
         if self._checked or not isinstance(row, tree.Call) or offset >= len(declared):
@@ -255,10 +255,10 @@ class Domains:
     def of_element(self, call: tree.Call | tree.AggregateCall | tree.WindowCall) -> int:
         """The domain on which the polymorphic arguments of a call agree; 0 for none."""
         row, domains = proc_row(self._shared, call.proc), set()
-        for arg, wanted in zip(call.args, () if row is None else row.proargtypes, strict=False):
-            if wanted in _ELEMENTS:
+        for arg, declared in zip(call.args, () if row is None else row.proargtypes, strict=False):
+            if declared in _ELEMENTS:
                 domains.add(self.of(arg))
-            elif wanted in polymorphic.TYPES:
+            elif declared in polymorphic.TYPES:
                 domain = self.of(arg)
                 domains.add(domain - 1 if domain % 2 and element_of(arg.type) else 0)
         return domains.pop() if len(domains) == 1 else 0

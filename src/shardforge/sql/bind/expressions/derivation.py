@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.declared_domains import Domains
 from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
-from shardforge.sql.bind.expressions.sources import made_columns
+from shardforge.sql.bind.expressions.sources import computed_columns
 from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -73,7 +73,7 @@ class _Collation(NamedTuple):
 
 
 _DEFAULT: Final = _Collation()
-_OF_CATALOG: Final = _Collation(_Strength.CATALOG, ("C",))
+_CATALOG_COLLATION: Final = _Collation(_Strength.CATALOG, ("C",))
 """The collation of the type `name`, and of strings in catalog tables."""
 
 
@@ -104,10 +104,10 @@ class Derivation:
         self._inline: set[ColumnId] = set()
         """Columns that represent part of an expression, such as an aggregate. A COLLATE inside them stays explicit."""
         self._row_types: dict[int, _Collation] = {}
-        self._older: dict[tuple[ColumnId, str], str] = {}
+        self._older_orders: dict[tuple[ColumnId, str], str] = {}
         """Maps (column, nondeterministic order) to the variant that its index was built with under an older library."""
         self._spread: list[tree.Scan] = []
-        """Scans of partitioned tables whose partitions are not in `_older` yet.
+        """Scans of partitioned tables whose partitions are not in `_older_orders` yet.
 
         The partitions are examined only when a comparison has a nondeterministic collation.
         """
@@ -116,38 +116,38 @@ class Derivation:
         merged: set[int] = set()
         for node in each(self._nodes):
             if type(node) is tree.Scan:
-                self._note_older(node, node.table)
+                self._record_older_orders(node, node.table)
                 self._spread += [node] if node.spread else []
             if type(node) is tree.Merge:
                 merged.add(node.merged.name)
             elif type(node) is tree.CteScan and node.name in merged:
                 continue  # the actions of a MERGE read its rows under their original ids
             elif type(node) is tree.VirtualScan:
-                self._known.update((column, _OF_CATALOG) for column, _ in node.columns)
+                self._known.update((column, _CATALOG_COLLATION) for column, _ in node.columns)
             elif type(node) not in _EXPRESSIONS:
                 self._note_columns(node)
 
-    def _note_older(self, scan: tree.Scan, table: Table) -> None:
-        """Add to `_older` the orders that `table` recorded under an older collation library.
+    def _record_older_orders(self, scan: tree.Scan, table: Table) -> None:
+        """Add to `_older_orders` the orders that `table` recorded under an older collation library.
 
         `table` is the scan's table or one of its partitions.
         """
         for attnum, order in older_orders(table):
             attnums = attnums_by_name(scan.table, table) if scan.spread else {attnum: attnum}
-            columns = [one for one, own in scan.columns if attnums.get(own) == attnum]
-            self._older.update({(one, unrecorded(order)): order for one in columns})
+            columns = [one for one, scan_attnum in scan.columns if attnums.get(scan_attnum) == attnum]
+            self._older_orders.update({(one, unrecorded(order)): order for one in columns})
 
     def _note_partitions(self) -> None:
         while self._spread:
             scan = self._spread.pop()
-            waiting = list(scan.table.partitions)
-            while waiting:
-                if (partition := self._shared.catalog.table_by_id(waiting.pop())) is not None:
-                    self._note_older(scan, partition)
-                    waiting += partition.partitions
+            pending = list(scan.table.partitions)
+            while pending:
+                if (partition := self._shared.catalog.table_by_id(pending.pop())) is not None:
+                    self._record_older_orders(scan, partition)
+                    pending += partition.partitions
 
     def _note_columns(self, relation: Any) -> None:
-        for column, (first, *others) in made_columns(relation):
+        for column, (first, *others) in computed_columns(relation):
             if getattr(first, "column", first) != column:  # else the relation only passes it through
                 self._sources[column] = first, *others
                 if isinstance(relation, tree.Aggregate | tree.Window):
@@ -167,8 +167,8 @@ class Derivation:
 
     def _order(self, found: _Collation, texts: Sequence[Expression]) -> Order:
         if found.fields:
-            return _of_fields(self._order(field, texts) for field in found.fields)
-        if self._is_in_doubt(found):
+            return _row_order(self._order(field, texts) for field in found.fields)
+        if self._is_conflicting(found):
             if found.strength is _Strength.CLAUSE:
                 raise self._mismatch(found)
             raise QueryError(
@@ -180,13 +180,13 @@ class Derivation:
 
     def _equality(self, found: _Collation, texts: Sequence[Expression]) -> Order:
         if found.fields:
-            return _of_fields(self._equality(field, texts) for field in found.fields)
+            return _row_order(self._equality(field, texts) for field in found.fields)
         return "" if all(is_deterministic(order_of(name)) for name in found.names) else self._order(found, texts)
 
     def _order_of(self, name: str) -> str:
         return former_order_of(name) if self.default is None else order_of(name, self.default)
 
-    def _is_in_doubt(self, found: _Collation) -> bool:
+    def _is_conflicting(self, found: _Collation) -> bool:
         """Whether collations conflict. Unlike in PostgreSQL, they do not if they all sort bytewise."""
         return len(found.names) > 1 and any(map(self._order_of, found.names))
 
@@ -194,18 +194,18 @@ class Derivation:
         """Return `order`, or its variant from an older library if the strings' column was indexed with that variant."""
         if self._spread and order and not is_deterministic(order):
             self._note_partitions()
-        if not self._older:
+        if not self._older_orders:
             return order
-        waiting = sorted(references(texts))
+        pending = sorted(references(texts))
         seen: set[ColumnId] = set()
-        while waiting:
-            column = waiting.pop()
-            if (column, order) in self._older:
-                return self._older[column, order]
+        while pending:
+            column = pending.pop()
+            if (column, order) in self._older_orders:
+                return self._older_orders[column, order]
             if column not in seen:
                 seen.add(column)
                 for source in self._sources.get(column, ()):
-                    waiting += [source] if isinstance(source, int) else sorted(references(source))
+                    pending += [source] if isinstance(source, int) else sorted(references(source))
         return order
 
     # ---- names -----------------------------------------------------------------------------------
@@ -244,7 +244,7 @@ class Derivation:
 
     def name_of(self, text: Expression) -> str | None:
         """The SQL name of a string's collation, or None. Raises: 42804 if its type is not collatable."""
-        if text.type == oids.UNKNOWN and not _is_clause(text):
+        if text.type == oids.UNKNOWN and not _has_explicit_collate(text):
             return None
         if not _may_be_text(text):
             raise QueryError(f"collations are not supported by type {format_type(text.type, None)}", "42804")
@@ -267,11 +267,11 @@ class Derivation:
                 raise self._mismatch(found)
         elif isinstance(node, tree.SortKey):
             written = self._as_written(node.expression)
-            if not isinstance(written, tree.ColumnRef | int) and self._is_in_doubt(self._of(written)):
+            if not isinstance(written, tree.ColumnRef | int) and self._is_conflicting(self._of(written)):
                 raise self._mismatch(self._of(written))
         elif isinstance(node, tree.SetOperation) and not (node.all and node.op == "union"):
             for column in node.columns:
-                if self._is_in_doubt(found := self._of_sources(column)):
+                if self._is_conflicting(found := self._of_sources(column)):
                     raise self._mismatch(found)
         elif isinstance(node, tree.Cte) and node.recursive is not None:
             self._check_recursion(node)
@@ -301,17 +301,17 @@ class Derivation:
         if value.type in RECORD_OIDS:
             return self._of_row_type(value.type & ~1)
         if value.type == oids.INTERNAL:  # any kind of value: a user aggregate's input, or a function's field
-            return self._given(value)
+            return self._derive(value)
         if value.type in _ROWS:
-            return _Collation(fields=self._given(value).fields)
+            return _Collation(fields=self._derive(value).fields)
         if not _may_be_text(value):
             return _DEFAULT
-        found = self._given(value)
+        found = self._derive(value)
         if found.names:
             return found._replace(fields=()) if found.fields else found
-        return _OF_CATALOG if innermost(value.type) == oids.NAME else _DEFAULT
+        return _CATALOG_COLLATION if innermost(value.type) == oids.NAME else _DEFAULT
 
-    def _given(self, expression: Expression) -> _Collation:
+    def _derive(self, expression: Expression) -> _Collation:
         match expression:
             case tree.ColumnRef(column=column):
                 return self._of_column(column)
@@ -322,7 +322,7 @@ class Derivation:
             case tree.Param(type=type_oid) if collatable(type_oid):
                 return _implicit(self._shared.input_collation)
             case tree.DomainCast(collation=name) | tree.ArrayCast(element=tree.DomainCast(collation=name)) if name:
-                return self._of(expression.arg) if _is_clause(expression.arg) else _implicit(name)
+                return self._of(expression.arg) if _has_explicit_collate(expression.arg) else _implicit(name)
             case tree.RowExpr(args=fields):
                 return _Collation(fields=tuple(self._of(field).passed_on() for field in fields))
             case tree.FieldSelect(arg=row, offset=offset):
@@ -379,7 +379,7 @@ class Derivation:
         if type_oid in RECORD_OIDS:
             return self._of_row_type(type_oid & ~1)
         name = name or self._shared.domain_collation(domain)
-        return _OF_CATALOG if not name and innermost(type_oid) == oids.NAME else _implicit(name)
+        return _CATALOG_COLLATION if not name and innermost(type_oid) == oids.NAME else _implicit(name)
 
     def _of_column(self, column: ColumnId) -> _Collation:
         known = self._known.get(column)
@@ -408,14 +408,14 @@ def _may_be_text(value: Expression) -> bool:
     return value.type == oids.UNKNOWN or collatable(value.type)
 
 
-def _is_clause(value: Expression) -> bool:
+def _has_explicit_collate(value: Expression) -> bool:
     """Whether a value has an explicit COLLATE, looking through the casts around it."""
     while isinstance(value, tree.Relabel | tree.LengthCoercion | tree.DomainCast | tree.ArrayCast):
         value = value.arg
     return isinstance(value, tree.Collated) and value.explicit
 
 
-def _of_fields(orders: Iterable[Order]) -> Order:
+def _row_order(orders: Iterable[Order]) -> Order:
     found = tuple(orders)
     return found if any(found) else ""
 
@@ -428,13 +428,13 @@ def _arguments(value: Any) -> Iterator[Expression]:
     kind: Any = type(value)
     for name in branches(kind) or ():
         if name != "subject":  # the CASE conditions already contain it
-            yield from _within(getattr(value, name))
+            yield from _nested_expressions(getattr(value, name))
 
 
-def _within(value: Any) -> Iterator[Expression]:
+def _nested_expressions(value: Any) -> Iterator[Expression]:
     if type(value) is tuple:
         for item in value:
-            yield from _within(item)
+            yield from _nested_expressions(item)
     elif type(value) in _EXPRESSIONS:
         yield value
 

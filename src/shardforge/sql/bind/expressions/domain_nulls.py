@@ -36,11 +36,11 @@ def passing_nulls(checked: Any, paths: NullPaths, value: Any = None) -> Any:
             checked, arg=passing_nulls(checked.arg, paths, value), element=passing_nulls(checked.element, paths)
         )
     if isinstance(checked, tree.FieldChecks):
-        return replace(checked, checks=tuple(passing_nulls(one, _of_field(paths, one)) for one in checked.checks))
+        return replace(checked, checks=tuple(passing_nulls(one, _field_paths(paths, one)) for one in checked.checks))
     return checked
 
 
-def _of_field(paths: NullPaths, check: Any) -> NullPaths:
+def _field_paths(paths: NullPaths, check: Any) -> NullPaths:
     if () in paths:
         return paths
     while not isinstance(check, tree.FieldSelect):

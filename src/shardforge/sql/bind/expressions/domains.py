@@ -107,14 +107,14 @@ def _field_checks(shared: Shared, value: Expression) -> Expression:
     row = shared.catalog.row_type(value.type)
     assert row is not None, "a value's type exists while a statement is bound"
     checks = tuple(
-        storable(shared, FieldSelect(Placeholder(value.type), place, field.type_oid, field.typmod), field.domain)
-        for place, field in enumerate(fields_of(row))
+        storable(shared, FieldSelect(Placeholder(value.type), offset, field.type_oid, field.typmod), field.domain)
+        for offset, field in enumerate(fields_of(row))
         if field.domain or field.type_oid in RECORD_OIDS
     )
     return FieldChecks(value, tuple(field.type_oid for field in fields_of(row)), checks, value.type)
 
 
-def _rule(shared: Shared, text: str, table: Table, collation: str) -> Expression:
+def _bind_check(shared: Shared, text: str, table: Table, collation: str) -> Expression:
     """Bind a domain's CHECK. Its VALUE has the base type's collation, not the domain's own."""
     condition = over_value(bind_stored_condition(shared, text, table, {VALUE: ColumnId(VALUE)}, "check"), collation)
     shared.by_language = shared.by_language or bool(collation)
@@ -131,18 +131,18 @@ def _domain_cast(shared: Shared, value: Expression, oid: int) -> Expression:
     domain = None if catalog is None else catalog.domain_by_id(oid)
     if catalog is None or domain is None:
         return DomainCast(value, oid, "", "", "", False, (), value.type, value.typmod)
-    shared.meet_collation(domain.collation)
+    shared.note_collation(domain.collation)
     chain = chain_of(domain, catalog)
     table = value_table(domain.type_oid, domain.typmod)
     checks = tuple(
-        (check.name, _rule(shared, check.expression, table, shared.domain_collation(part.parent)))
+        (check.name, _bind_check(shared, check.expression, table, shared.domain_collation(part.parent)))
         for part in chain
         for check in sorted(part.checks, key=lambda check: check.name)
     )
     schema = catalog.schema_by_id(domain.schema_id)
     assert schema is not None, "a type's schema exists while the type does"
-    shown = user_type_name(domain, catalog, shared.env.search_path)
+    display_name = user_type_name(domain, catalog, shared.env.search_path)
     not_null = any(part.not_null for part in chain)
     return DomainCast(
-        value, oid, schema.name, domain.name, shown, not_null, checks, value.type, value.typmod, domain.collation
+        value, oid, schema.name, domain.name, display_name, not_null, checks, value.type, value.typmod, domain.collation
     )

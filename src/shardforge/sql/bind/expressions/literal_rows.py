@@ -24,7 +24,7 @@ from shardforge.sql.types.datetime.relative_literals import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 from shardforge.sql.types.values import Array
 
-_AT_ONCE: Final = 1000
+_BATCH_SIZE: Final = 1000
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 
 type Conversion = Callable[[Any], Any]
@@ -52,12 +52,12 @@ def _types(values: Sequence[Value]) -> dict[type, int]:
     if bool in found:
         found[bool] = oids.BOOL
     if int in found:
-        whole = values if len(found) == 1 else [value for value in values if type(value) is int]
-        low, high = min(whole), max(whole)  # type: ignore[type-var]  # integers all
+        integers = values if len(found) == 1 else [value for value in values if type(value) is int]
+        low, high = min(integers), max(integers)  # type: ignore[type-var]  # integers all
         assert isinstance(low, int), "of integers"
         assert isinstance(high, int), "of integers"
-        most = max(high, -1 - low)
-        found[int] = oids.INT4 if most <= _INT4_MAX else oids.INT8 if most <= _INT8_MAX else oids.NUMERIC
+        magnitude = max(high, -1 - low)
+        found[int] = oids.INT4 if magnitude <= _INT4_MAX else oids.INT8 if magnitude <= _INT8_MAX else oids.NUMERIC
     return found
 
 
@@ -65,15 +65,15 @@ def _array(scope: Scope, values: Sequence[Value], types: dict[type, int], target
     array_type = array_type_of(target)
     if not array_type or scope.shared.env.keep_conversions:
         return None
-    made: list[Any] = []
+    elements: list[Any] = []
     try:
         conversions = {kind: _conversion(scope, given, target) for kind, given in types.items()}
-        for start in range(0, len(values), _AT_ONCE):
-            made += _converted(values[start : start + _AT_ONCE], conversions)
+        for start in range(0, len(values), _BATCH_SIZE):
+            elements += _converted(values[start : start + _BATCH_SIZE], conversions)
             yield_point()
     except DatabaseError, _NotPlainError:
         return None
-    return Const(Array(made), array_type)
+    return Const(Array(elements), array_type)
 
 
 def _converted(values: Sequence[Value], conversions: Mapping[type, Conversion | None]) -> Iterable[Any]:
@@ -99,7 +99,7 @@ def _conversion(scope: Scope, source: int, target: int) -> Conversion | None:
         read = input_function(oids.NUMERIC, settings)
         steps.append(lambda value: read(str(value)))
     if source not in (oids.UNKNOWN, target):
-        steps += _cast(pathway(target, source, IMPLICIT))
+        steps += _cast_steps(pathway(target, source, IMPLICIT))
     if len(steps) < 2:
         return steps[0] if steps else None
     return partial(reduce, lambda value, step: step(value), steps)
@@ -114,10 +114,10 @@ def _read(target: int, read: Conversion, text: str | None) -> Any:
     return read(text)
 
 
-def _cast(way: Pathway) -> list[Conversion]:
-    if way.kind == "relabel":
+def _cast_steps(cast_path: Pathway) -> list[Conversion]:
+    if cast_path.kind == "relabel":
         return []
-    row = pgdata.proc_by_oid(way.function) if way.kind == "function" else None
+    row = pgdata.proc_by_oid(cast_path.function) if cast_path.kind == "function" else None
     found = None if row is None or row.provolatile != "i" or row.pronargs != 1 else implementation(row)
     if found is None or found.needs_context:
         raise _NotPlainError

@@ -82,9 +82,9 @@ def _bind_parameter(scope: Scope, node: Node) -> Expression:
         return param
     param, variables = Param(number - 1, known), shared.env.variables
     if variables is not None:
-        return shared.meet_variable(variables.collated(param, shared.catalog))
+        return shared.note_variable(variables.collated(param, shared.catalog))
     collation = shared.domain_collation(shared.env.parameter_domains.get(param.index, 0))
-    return shared.meet_variable(Collated(param, collation, known, explicit=False)) if collation else param
+    return shared.note_variable(Collated(param, collation, known, explicit=False)) if collation else param
 
 
 @binds("TypeCast")
@@ -104,12 +104,12 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
     stored = _stored_enum(scope, node["typeName"], expression, target)
     if stored is not None:
         return stored
-    made = cast_explicitly(scope, expression, target, typmod, location)
-    if typmod < 0 and made.typmod >= 0 and not isinstance(made, Const):
-        made = Relabel(made, made.type)  # drop the typmod, as in `price::numeric`
-    if made is expression and not domain:
-        scope.shared.base_casts[id(made)] = made
-    return converted_to_domain(scope, made, domain)
+    result = cast_explicitly(scope, expression, target, typmod, location)
+    if typmod < 0 and result.typmod >= 0 and not isinstance(result, Const):
+        result = Relabel(result, result.type)  # drop the typmod, as in `price::numeric`
+    if result is expression and not domain:
+        scope.shared.base_casts[id(result)] = result
+    return converted_to_domain(scope, result, domain)
 
 
 def _is_stored_array(scope: Scope, node: Node) -> bool:

@@ -60,7 +60,7 @@ from shardforge.sql.types.registry import input_function, is_row_type
 _TYPES: Final = {Kind.INT4: oids.INT4, Kind.INT8: oids.INT8, Kind.NUMERIC: oids.NUMERIC, Kind.STRING: oids.UNKNOWN}
 _INTERNAL: Final = 2281
 _PARAMETERS_MAX: Final = 65535
-_REPEATS: Final = 64
+_LITERAL_CACHE_SIZE: Final = 64
 """Size of each form's cache of parsed literals. Rows often repeat a value, such as a date or a status."""
 
 
@@ -80,21 +80,21 @@ class CellReader:
     def read(self, cells: Cells, settings: TypeSettings) -> Cells | None:
         """Parse the cells. Returns None if a literal is not a valid constant of its type."""
         readers = [None if given is None else _reader(*given, settings) for given in each(self.inputs)]
-        made = Cells()
+        parsed = Cells()
         try:
             for forms, values in cells.blocks:
                 pairs = zip(map(readers.__getitem__, forms), values, strict=True)
-                made.blocks.append((forms, [value if read is None else read(value) for read, value in pairs]))
+                parsed.blocks.append((forms, [value if read is None else read(value) for read, value in pairs]))
                 yield_point()
         except DatabaseError, _NotPlainError:
             return None
-        return made
+        return parsed
 
 
 def _reader(type_oid: int, typmod: int, settings: TypeSettings) -> Callable[[str], Any]:
     read = input_function(type_oid, settings, typmod)
 
-    @lru_cache(maxsize=_REPEATS)
+    @lru_cache(maxsize=_LITERAL_CACHE_SIZE)
     def constant(text: str) -> Any:
         if depends_on_now(type_oid, text):
             raise _NotPlainError
@@ -182,10 +182,10 @@ class _Binding:
             if cast is None or "A_Const" not in cast["arg"]:
                 raise _NotPlainError
             target, typmod, domain = written_type(scope.shared, cast["typeName"])
-            made = coerce_to_target(scope, self._typed(step, target, typmod, domain), target, typmod, EXPLICIT)
-            if made is None:
+            coerced = coerce_to_target(scope, self._typed(step, target, typmod, domain), target, typmod, EXPLICIT)
+            if coerced is None:
                 raise _NotPlainError
-            step.expression = in_domains(scope.shared, made, domain)
+            step.expression = in_domains(scope.shared, coerced, domain)
         return step
 
     def _divide_parameters(self) -> None:
@@ -197,7 +197,7 @@ class _Binding:
         self._cells = Cells()
         for forms, indexes in values.cells.blocks:
             divided = list(forms)
-            for place, (form, index) in enumerate(zip(forms, indexes, strict=True)):
+            for position, (form, index) in enumerate(zip(forms, indexes, strict=True)):
                 if not is_parameter[form]:
                     continue
                 if not 0 <= index < _PARAMETERS_MAX:
@@ -205,7 +205,7 @@ class _Binding:
                 if index >= len(types):
                     types += [None] * (index + 1 - len(types))
                 declared = types[index] or 0
-                number = divided[place] = numbers.setdefault((form, declared), len(self._steps))
+                number = divided[position] = numbers.setdefault((form, declared), len(self._steps))
                 if number == len(self._steps):
                     self._steps.append(self._step(values.forms[form], values.examples[form], declared))
                 step = used[number] = self._steps[number]
@@ -243,14 +243,14 @@ class _Binding:
         self, table: Table, columns: Sequence[Column], omits: Callable[[Column, bool], bool]
     ) -> tuple[Relation, list[Column]]:
         """Coerce each column to the type of its target column."""
-        scope, given = self._scope, {}
+        scope, supplied = self._scope, {}
         for place, (column, steps) in enumerate(zip(columns, self._columns, strict=True)):
             only_defaults = all(step.expression is None for step in steps)
             if omits(column, only_defaults):
                 if not only_defaults:
                     raise _NotPlainError
                 continue
-            given[place] = column
+            supplied[place] = column
             for step in each(steps):
                 if step.expression is None:
                     default = bind_column_default(scope.shared, table, column)
@@ -258,13 +258,13 @@ class _Binding:
                 else:
                     typed = self._typed(step, column.type_oid, column.typmod, column.domain)
                     step.expression = assign(scope, column, typed, None)
-        if not given:
+        if not supplied:
             raise _NotPlainError
         scan = self._scan()
-        if len(given) == len(columns):
+        if len(supplied) == len(columns):
             return scan, list(columns)
-        kept = [ColumnRef(scan.columns[0][place], column.type_oid, column.typmod) for place, column in given.items()]
-        return Project(scan, tuple((scope.shared.new_column(), column) for column in kept)), list(given.values())
+        refs = [ColumnRef(scan.columns[0][place], column.type_oid, column.typmod) for place, column in supplied.items()]
+        return Project(scan, tuple((scope.shared.new_column(), column) for column in refs)), list(supplied.values())
 
     def _scan(self) -> FunctionScan:
         shared, values = self._scope.shared, self._values
@@ -272,14 +272,14 @@ class _Binding:
         if any(map(_needs_its_row, walk.nodes(expressions))):
             raise _NotPlainError
         self._infer_parameters()
-        reader = CellReader(values.location, tuple(map(_input, each(self._steps))))
-        read = reader.read(self._cells, shared.env.settings)
-        if read is None:
+        reader = CellReader(values.location, tuple(map(_input_type, each(self._steps))))
+        parsed = reader.read(self._cells, shared.env.settings)
+        if parsed is None:
             raise _NotPlainError
-        cells: Const | Param = Const(read, _INTERNAL)
+        cells: Const | Param = Const(parsed, _INTERNAL)
         if shared.env.cell_readers is not None:
             cells = Param(len(shared.env.cell_readers), _INTERNAL)
-            shared.env.cell_readers.append((reader, read))
+            shared.env.cell_readers.append((reader, parsed))
         indirect = tuple(step.form.kind is Kind.PARAMETER for step in each(self._steps))
         rows = ListedRows(cells, expressions, indirect, values.width, values.count, oids.RECORD)
         return FunctionScan((rows,), (tuple(shared.new_column() for _ in range(values.width)),))
@@ -294,7 +294,7 @@ class _Binding:
                 env.parameter_domains[index] = domain
 
 
-def _input(step: _Step) -> tuple[int, int] | None:
+def _input_type(step: _Step) -> tuple[int, int] | None:
     """The type and typmod to parse a step's literals as; None if its values need no parsing."""
     if step.form.kind is Kind.NUMERIC:
         return oids.NUMERIC, -1

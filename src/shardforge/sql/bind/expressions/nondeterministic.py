@@ -24,16 +24,16 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import BYTEA_ARRAY, Order, key_type
 
 _ANY_VALUE: Final = 6291  # the pg_proc oid of any_value
-_OF_TEXTS: Final = ("text{}", "bpchar{}", "name{}", "name{}text", "text{}name")
-_OF_PARTS: Final = (
+_COMPARISON_PATTERNS: Final = ("text{}", "bpchar{}", "name{}", "name{}text", "text{}name")
+_KEY_ACCEPTING: Final = (
     *(f"{kind}_{sign}" for kind in ("array", "record") for sign in ("eq", "ne")),
     *("arraycontained", "arraycontains", "arrayoverlap", "array_position", "array_position_start", "array_positions"),
     *("hashtext", "hashtextextended", "hashbpchar", "hashbpcharextended"),
     *("hash_array", "hash_array_extended", "hash_record", "hash_record_extended"),
 )
-_OF_KEYS: Final = {
-    **{form.format(sign): f"bytea{sign}" for form in _OF_TEXTS for sign in ("eq", "ne")},
-    **dict.fromkeys(_OF_PARTS, ""),
+_KEY_EQUIVALENTS: Final = {
+    **{form.format(sign): f"bytea{sign}" for form in _COMPARISON_PATTERNS for sign in ("eq", "ne")},
+    **dict.fromkeys(_KEY_ACCEPTING, ""),
 }
 """Maps each function that depends on equality to its equivalent on sort keys; "" if it accepts keys itself."""
 _LIKE, _NOT_LIKE = ("textlike", "namelike"), ("textnlike", "namenlike")
@@ -43,7 +43,7 @@ _REFUSED: Final = {
     **dict.fromkeys(("textpos", "replace_text", "split_part", "text_starts_with", *_SPLITS), "substring searches"),
 }
 """The operations that are rejected here as in PostgreSQL, by the prosrc of their functions."""
-_REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
+_REGEX_PREFIXES: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
 
 type Equality = Callable[[Iterable[Expression]], Order]
 """Returns the order whose sort keys define equality for the given values; "" if equality is bytewise."""
@@ -63,11 +63,11 @@ def change_of(node: Any, equality: Equality, new_column: Callable[[], ColumnId])
         case tree.Call():
             return _call(node, equality)
         case tree.ScalarArrayOp():
-            return _list(node, equality)
-        case tree.DistinctTest(proc=proc, left=left, right=right) if source_of(proc) in _OF_KEYS:
+            return _scalar_array_op(node, equality)
+        case tree.DistinctTest(proc=proc, left=left, right=right) if source_of(proc) in _KEY_EQUIVALENTS:
             if order := equality((left, right)):
                 return partial(_test_by_keys, order=order)
-        case tree.NullIf(proc=proc, left=left, right=right) if source_of(proc) in _OF_KEYS:
+        case tree.NullIf(proc=proc, left=left, right=right) if source_of(proc) in _KEY_EQUIVALENTS:
             if order := equality((left, right)):
                 return lambda made: _collated("nullif", (made.left, made.right), order, made.type)
         case tree.Window(partition_by=parts) if orders := _orders(parts, equality):
@@ -97,7 +97,7 @@ def _each(values: Sequence[Expression], orders: Sequence[Order]) -> tuple[Expres
 
 
 def _of_keys(proc: int) -> pgdata.ProcRow:
-    name = _OF_KEYS[source_of(proc)]
+    name = _KEY_EQUIVALENTS[source_of(proc)]
     row = pgdata.procs_named(name)[0] if name else pgdata.proc_by_oid(proc)
     assert row is not None, "PostgreSQL has it"
     return row
@@ -109,7 +109,7 @@ def _collated(name: str, args: tuple[Expression, ...], order: Order, result: int
 
 def _call(call: tree.Call, equality: Equality) -> Change | None:
     source = source_of(call.proc)
-    if source in _OF_KEYS:
+    if source in _KEY_EQUIVALENTS:
         order, row = equality(call.args), _of_keys(call.proc)
         orders = [order if key_type(arg.type) else "" for arg in call.args]
         return (lambda c: replace(c, proc=row.oid, name=row.proname, args=_each(c.args, orders))) if order else None
@@ -117,7 +117,7 @@ def _call(call: tree.Call, equality: Equality) -> Change | None:
         order = equality(call.args)
         return (lambda made: _collated(source, made.args, order, made.type)) if order else None
     if source in _SPLITS and isinstance(call.args[1], tree.Const) and call.args[1].value is None:
-        return _characters(call, equality)
+        return _character_split(call, equality)
     if source in _LIKE or source in _NOT_LIKE:
         order = equality(call.args)
         return partial(_like, order=order, negated=source in _NOT_LIKE) if order else None
@@ -126,7 +126,7 @@ def _call(call: tree.Call, equality: Equality) -> Change | None:
 
 
 def _check_allowed(source: str, args: Iterable[Expression], equality: Equality) -> None:
-    refused = "regular expressions" if source.startswith(_REGULAR) else _REFUSED.get(source)
+    refused = "regular expressions" if source.startswith(_REGEX_PREFIXES) else _REFUSED.get(source)
     if refused and equality(args):
         raise QueryError(f"nondeterministic collations are not supported for {refused}", "0A000")
 
@@ -136,7 +136,7 @@ def _like(call: tree.Call, order: Order, *, negated: bool) -> Expression:
     return tree.BoolOp("not", (like,)) if negated else like
 
 
-def _characters(call: tree.Call, equality: Equality) -> Change | None:
+def _character_split(call: tree.Call, equality: Equality) -> Change | None:
     """Rewrite `string_to_array(text, NULL, null_string)`, which splits a string into its characters.
 
     That needs no substring search, only a comparison of each character with `null_string`.
@@ -152,9 +152,9 @@ def _characters(call: tree.Call, equality: Equality) -> Change | None:
     )
 
 
-def _list(op: tree.ScalarArrayOp, equality: Equality) -> Change | None:
+def _scalar_array_op(op: tree.ScalarArrayOp, equality: Equality) -> Change | None:
     source, values = source_of(op.proc), (op.left, op.array)
-    if source in _OF_KEYS:
+    if source in _KEY_EQUIVALENTS:
         order = equality(values)
         return partial(_list_by_keys, order=order) if order else None
     if (source in _LIKE or source in _NOT_LIKE) and equality(values):
@@ -180,26 +180,26 @@ def _test_by_keys(test: tree.DistinctTest, order: Order) -> tree.DistinctTest:
 def _grouped(aggregate: tree.Aggregate, orders: Sequence[Order], new_column: Callable[[], ColumnId]) -> tree.Relation:
     """Group by sort keys. Any value in a group could represent it, and the first one is returned."""
     keys, firsts = [], []
-    shown: list[tuple[ColumnId, Expression]] = []
+    outputs: list[tuple[ColumnId, Expression]] = []
     for (column, value), order in zip(aggregate.keys, orders, strict=True):
         if not order:
             keys.append((column, value))
-            shown.append((column, tree.ColumnRef(column, value.type, value.typmod)))
+            outputs.append((column, tree.ColumnRef(column, value.type, value.typmod)))
             continue
-        key, of_key = keyed(value, order), new_column()
+        key, key_column = keyed(value, order), new_column()
         first = column if aggregate.sets is None else new_column()
-        keys.append((of_key, key))
+        keys.append((key_column, key))
         firsts.append((first, tree.AggregateCall(_ANY_VALUE, "any_value", (value,), value.type, typmod=value.typmod)))
-        in_set = tree.NullTest(tree.ColumnRef(of_key, key.type), negated=True)
+        in_set = tree.NullTest(tree.ColumnRef(key_column, key.type), negated=True)
         when = in_set, tree.ColumnRef(first, value.type, value.typmod)
-        shown.append((column, tree.Case((when,), None, value.type, value.typmod)))
+        outputs.append((column, tree.Case((when,), None, value.type, value.typmod)))
     grouped = replace(aggregate, keys=tuple(keys), calls=(*aggregate.calls, *firsts))
     if aggregate.sets is None:
         return grouped
     # A grouping set that omits the key returns NULL for it.
-    shown += [(column, tree.ColumnRef(column, call.type, call.typmod)) for column, call in aggregate.calls]
-    shown += [(column, tree.ColumnRef(column, oids.INT4)) for column, _ in aggregate.grouping]
-    return tree.Project(grouped, tuple(shown))
+    outputs += [(column, tree.ColumnRef(column, call.type, call.typmod)) for column, call in aggregate.calls]
+    outputs += [(column, tree.ColumnRef(column, oids.INT4)) for column, _ in aggregate.grouping]
+    return tree.Project(grouped, tuple(outputs))
 
 
 def _distinct(distinct: tree.Distinct, equality: Equality) -> Change | None:

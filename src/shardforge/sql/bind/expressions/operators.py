@@ -23,7 +23,7 @@ from shardforge.sql.bind.expressions.casts import (
     or_with_texts,
     require_implementation,
     type_name,
-    with_own_text_casts,
+    with_user_text_casts,
 )
 from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, common_type, element_of
 from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
@@ -40,7 +40,7 @@ from shardforge.sql.bind.expressions.resolution import (
     resolve_operator,
 )
 from shardforge.sql.bind.extensions import sources
-from shardforge.sql.bind.routines import operator_by_oid, operators_on_path, own_operators, proc_row
+from shardforge.sql.bind.routines import operator_by_oid, operators_on_path, proc_row, user_operators
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import (
     ArrayExpr,
@@ -81,7 +81,7 @@ def _resolve(
         rows = (operator_by_oid(shared.catalog, name, oid) for oid in shared.definition.overloads(Sort.OPERATOR, names))
         own = [row for row in rows if row is not None and pgdata.operator_by_oid(row.oid) is None]
         return resolve_among(name, own, left, right, STORED)
-    among, own = sources(shared, names), own_operators(scope, names)
+    among, own = sources(shared, names), user_operators(scope, names)
     built_in = resolve_operator(name, left, right, among)
     # The old storage format writes a user-defined operator as a function call, so an operator in such text is built in.
     # The exception is one that a construct only implies, like the = of NULLIF.
@@ -115,23 +115,23 @@ def find_operator(
         found = checked_operator(scope, names, found, (right,) if left is None else (left, right), operands)
         scope.shared.definition.record(Binding(Sort.OPERATOR, tuple(names), (left or 0, right), oid=found.oid))
         return found
-    shown = f"{'.'.join(names)} {type_name(scope, right)}"
+    signature = f"{'.'.join(names)} {type_name(scope, right)}"
     if left is not None:
-        shown = f"{type_name(scope, left)} {shown}"
-    plural = left is not None
+        signature = f"{type_name(scope, left)} {signature}"
+    is_binary = left is not None
     if isinstance(found, Ambiguous):
         raise scope.shared.error(
-            f"operator is not unique: {shown}",
+            f"operator is not unique: {signature}",
             "42725",
             location,
             hint="Could not choose a best candidate operator. You might need to add explicit type casts.",
         )
     hint = (
         "No operator matches the given name and argument types. You might need to add explicit type casts."
-        if plural
+        if is_binary
         else "No operator matches the given name and argument type. You might need to add an explicit type cast."
     )
-    raise scope.shared.error(f"operator does not exist: {shown}", "42883", location, hint=hint)
+    raise scope.shared.error(f"operator does not exist: {signature}", "42883", location, hint=hint)
 
 
 def make_operator(
@@ -188,19 +188,19 @@ def _apply(
     result = row.oprresult
     if types != declared:
         try:
-            wanted, result = polymorphic.enforce(types, declared, result)
+            targets, result = polymorphic.enforce(types, declared, result)
         except QueryError as error:
             error.position = error.position or scope.shared.position(location)
             raise
         args = tuple(
             arg if arg.type == target else coerce_type(scope, arg, target, -1, IMPLICIT, location)
-            for arg, target in zip(args, wanted, strict=True)
+            for arg, target in zip(args, targets, strict=True)
         )
     elif result in polymorphic.TYPES:
         result = polymorphic.enforce(types, declared, result)[1]
     if proc.proretset:
         raise scope.shared.unsupported("a set-returning operator", location)
-    args = tuple(in_parameter_domains(scope, proc.oid, with_own_text_casts(scope, proc.oid, list(args))))
+    args = tuple(in_parameter_domains(scope, proc.oid, with_user_text_casts(scope, proc.oid, list(args))))
     effects = scope.shared.effects_of(proc.oid)
     call = Call(proc.oid, args, result, -1, False, proc.provolatile, proc.proisstrict, proc.proname, effects=effects)
     return with_polymorphic_domain(scope, call)
@@ -231,7 +231,7 @@ def _is_query(node: Node | None) -> bool:
     return node is not None and node.get("SubLink", {}).get("subLinkType") == "EXPR_SUBLINK"
 
 
-def _plain(scope: Scope, node: Node) -> Expression:
+def _bind_operator(scope: Scope, node: Node) -> Expression:
     names = strings(node["name"])
     location = node.get("location", 0)
     left, right = node.get("lexpr"), node["rexpr"]
@@ -323,17 +323,17 @@ def make_array_operator(
             raise scope.shared.error("op ANY/ALL (array) requires array on right side", "42809", location)
     row = find_operator(scope, names, left.type, element, location, (left, array))
     declared = (row.oprleft, row.oprright)
-    wanted, result = polymorphic.enforce((left.type, element), declared, row.oprresult)
+    targets, result = polymorphic.enforce((left.type, element), declared, row.oprresult)
     if result != oids.BOOL:
         raise scope.shared.error("op ANY/ALL (array) requires operator to yield boolean", "42809", location)
     proc = pgdata.proc_by_oid(row.oprcode)
     if proc is None or proc.proretset:
         raise scope.shared.unsupported(f"{row.oprname} {word}", location)
     require_implementation(scope.shared, proc, location)
-    array_type = array_over(scope, wanted[1], location)
+    array_type = array_over(scope, targets[1], location)
     return ScalarArrayOp(
         proc.oid,
-        coerce_type(scope, left, wanted[0], -1, IMPLICIT, location),
+        coerce_type(scope, left, targets[0], -1, IMPLICIT, location),
         coerce_type(scope, array, array_type, -1, IMPLICIT, location),
         use_or,
     )
@@ -401,11 +401,11 @@ def _in_list(scope: Scope, node: Node) -> Expression:
             else:
                 constants.append((e, at))
     tests = []
-    made = _in_array(scope, names, left, constants, use_or, location) if len(constants) > 1 else None
-    if made is None:
+    array_test = _in_array(scope, names, left, constants, use_or, location) if len(constants) > 1 else None
+    if array_test is None:
         others = [e for e, _ in bound]
     else:
-        tests.append(made)
+        tests.append(array_test)
         if (meanings := scope.shared.env.meanings) is not None:
             meanings.listed[id(node)] = [not _has_own_column(scope, e) for e, _ in bound]
     tests += [make_operator(scope, names, left, e, location) for e in others]
@@ -503,7 +503,7 @@ def _like(scope: Scope, node: Node) -> Expression:
 
 
 _KINDS: dict[str, Callable[[Scope, Node], Expression]] = {
-    "AEXPR_OP": _plain,
+    "AEXPR_OP": _bind_operator,
     "AEXPR_OP_ANY": _any_or_all(True),
     "AEXPR_OP_ALL": _any_or_all(False),
     "AEXPR_DISTINCT": _distinct(False),

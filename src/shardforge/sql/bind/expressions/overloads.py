@@ -83,8 +83,8 @@ def checked_operator(
     if catalog is None:
         return found
     casts = _implicit_casts(catalog, name[-1], actual)
-    own = {known.row.oid: known.routine for known, _ in catalog.routines.operators(name[-1])}
-    with_domains = {oid: routine for oid, routine in own.items() if any(p.domain for p in routine.parameters)}
+    user_routines = {known.row.oid: known.routine for known, _ in catalog.routines.operators(name[-1])}
+    with_domains = {oid: routine for oid, routine in user_routines.items() if any(p.domain for p in routine.parameters)}
     if not casts and not with_domains:
         return found
     candidates = list(operators_on_path(scope, name, "b" if len(actual) == 2 else "l"))
@@ -134,9 +134,9 @@ def _implicit_casts(catalog: CatalogSnapshot, name: str, actual: tuple[int, ...]
     I/O casts are ignored for = and <>, as they preserve equality.
     """
     return [
-        ends
-        for ends, (_, cast) in catalog.routines.casts.items()
-        if cast.context == "i" and ends[0] in actual and not (cast.method == "i" and name in ("=", "<>"))
+        type_pair
+        for type_pair, (_, cast) in catalog.routines.casts.items()
+        if cast.context == "i" and type_pair[0] in actual and not (cast.method == "i" and name in ("=", "<>"))
     ]
 
 

@@ -43,31 +43,31 @@ def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
     compatible: list[int] = []
     ranges: dict[bool, int] = {}
     """The range type for anycompatiblerange (True) and for anyrange (False)."""
-    for given, wanted in zip(actual, declared, strict=True):
-        non_array |= wanted == oids.ANYNONARRAY
+    for given, declared_type in zip(actual, declared, strict=True):
+        non_array |= declared_type == oids.ANYNONARRAY
         if given == oids.UNKNOWN:
             continue
-        if wanted in _ELEMENTS:
-            if wanted == oids.ANYENUM and not _is_enum(given):
+        if declared_type in _ELEMENTS:
+            if declared_type == oids.ANYENUM and not _is_enum(given):
                 return False
             if element and given != element:
                 return False
             element = given
-        elif wanted == oids.ANYARRAY:
+        elif declared_type == oids.ANYARRAY:
             if array and given != array:
                 return False
             array = given
-        elif wanted in _COMPATIBLES:
-            if wanted == oids.ANYCOMPATIBLENONARRAY and _element(given):
+        elif declared_type in _COMPATIBLES:
+            if declared_type == oids.ANYCOMPATIBLENONARRAY and _element(given):
                 return False
             compatible.append(given)
-        elif wanted == oids.ANYCOMPATIBLEARRAY:
+        elif declared_type == oids.ANYCOMPATIBLEARRAY:
             if not _element(given):
                 return False
             compatible.append(_element(given))
-        elif wanted in _RANGES:
-            found = given if wanted in _PLAIN_RANGES else range_of(given)
-            family = wanted in _COMPATIBLE_RANGES
+        elif declared_type in _RANGES:
+            found = given if declared_type in _PLAIN_RANGES else range_of(given)
+            family = declared_type in _COMPATIBLE_RANGES
             if not subtype_of(found) or ranges.setdefault(family, found) != found:
                 return False
             if family:
@@ -117,24 +117,24 @@ class _Solution:
 
     def _solve_elements(self, actual: Sequence[int], declared: Sequence[int]) -> None:
         present = False
-        for given, wanted in zip(actual, declared, strict=True):
-            if wanted in _RANGES:
-                present |= wanted not in _COMPATIBLE_RANGES
+        for given, declared_type in zip(actual, declared, strict=True):
+            if declared_type in _RANGES:
+                present |= declared_type not in _COMPATIBLE_RANGES
                 if given != oids.UNKNOWN:
-                    self._solve_range(given, wanted)
+                    self._solve_range(given, declared_type)
                 continue
-            if wanted not in _ELEMENTS and wanted != oids.ANYARRAY:
+            if declared_type not in _ELEMENTS and declared_type != oids.ANYARRAY:
                 continue
             present = True
-            self._non_array |= wanted == oids.ANYNONARRAY
-            self._enum |= wanted == oids.ANYENUM
+            self._non_array |= declared_type == oids.ANYNONARRAY
+            self._enum |= declared_type == oids.ANYENUM
             if given == oids.UNKNOWN:
                 continue
-            if wanted == oids.ANYARRAY:
-                self._agree("anyarray", self.array, given)
+            if declared_type == oids.ANYARRAY:
+                self._check_same_type("anyarray", self.array, given)
                 self.array = given
             else:
-                self._agree("anyelement", self.element, given)
+                self._check_same_type("anyelement", self.element, given)
                 self.element = given
         if not present:
             return
@@ -152,13 +152,13 @@ class _Solution:
         if self._enum and not _is_enum(self.element):
             raise QueryError(f"type matched to anyenum is not an enum type: {format_type(self.element)}", "42804")
 
-    def _solve_range(self, given: int, wanted: int) -> None:
-        name = format_type(wanted)
-        found = given if wanted in _PLAIN_RANGES else range_of(given)
+    def _solve_range(self, given: int, declared_type: int) -> None:
+        name = format_type(declared_type)
+        found = given if declared_type in _PLAIN_RANGES else range_of(given)
         if not subtype_of(found):
-            kind = "range" if wanted in _PLAIN_RANGES else "multirange"
+            kind = "range" if declared_type in _PLAIN_RANGES else "multirange"
             raise QueryError(f"argument declared {name} is not a {kind} type but type {format_type(given)}", "42804")
-        self._agree(name, self.ranges.setdefault(wanted in _COMPATIBLE_RANGES, found), found)
+        self._check_same_type(name, self.ranges.setdefault(declared_type in _COMPATIBLE_RANGES, found), found)
 
     def _array_element(self) -> int:
         inner = _element(self.array)
@@ -182,7 +182,7 @@ class _Solution:
         self.element = inner
 
     @staticmethod
-    def _agree(name: str, known: int, given: int) -> None:
+    def _check_same_type(name: str, known: int, given: int) -> None:
         if known and known != given:
             raise QueryError(
                 f'arguments declared "{name}" are not all alike',
@@ -193,11 +193,11 @@ class _Solution:
     def _solve_compatible(self, actual: Sequence[int], declared: Sequence[int]) -> None:
         found = []
         present = False
-        for given, wanted in zip(actual, declared, strict=True):
-            if wanted in _COMPATIBLES:
+        for given, declared_type in zip(actual, declared, strict=True):
+            if declared_type in _COMPATIBLES:
                 present = True
                 found.append(given)
-            elif wanted == oids.ANYCOMPATIBLEARRAY:
+            elif declared_type == oids.ANYCOMPATIBLEARRAY:
                 present = True
                 if given == oids.UNKNOWN:
                     continue
@@ -207,7 +207,7 @@ class _Solution:
                         "42804",
                     )
                 found.append(_element(given))
-            elif wanted in _COMPATIBLE_RANGES:
+            elif declared_type in _COMPATIBLE_RANGES:
                 present = True
                 if True in self.ranges:
                     found.append(subtype_of(self.ranges[True]))
@@ -228,7 +228,7 @@ class _Solution:
             )
         self.compatible = common
 
-    def stand_for(self, declared: int) -> int:
+    def actual_type(self, declared: int) -> int:
         """The actual type that a declared type resolves to."""
         if declared in _ELEMENTS:
             return self.element
@@ -249,7 +249,7 @@ class _Solution:
 
 def enforce(actual: Sequence[int], declared: Sequence[int], result: int) -> tuple[tuple[int, ...], int]:
     """The required argument types and the result type of a call. Raises: 42804 if the arguments are inconsistent."""
-    if result not in TYPES and not any(wanted in TYPES for wanted in declared):
+    if result not in TYPES and not any(declared_type in TYPES for declared_type in declared):
         return tuple(declared), result
     solution = _Solution(actual, declared)
-    return tuple(map(solution.stand_for, declared)), solution.stand_for(result)
+    return tuple(map(solution.actual_type, declared)), solution.actual_type(result)

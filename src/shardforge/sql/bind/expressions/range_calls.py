@@ -24,7 +24,7 @@ from shardforge.sql.types.registry import type_by_oid
 def _constructors(oid: int) -> tuple[pgdata.ProcRow, ...]:
     """The constructors of a user-defined range or multirange type."""
     ranges = range_of(oid)
-    like = multirange_of(oids.INT4RANGE) if ranges else oids.INT4RANGE
+    template = multirange_of(oids.INT4RANGE) if ranges else oids.INT4RANGE
     below = ranges or subtype_of(oid)
     known = {oids.INT4: below, oids.INT4RANGE: below, type_by_oid(oids.INT4RANGE).array: type_by_oid(below).array}
     return tuple(
@@ -33,7 +33,7 @@ def _constructors(oid: int) -> tuple[pgdata.ProcRow, ...]:
             provariadic=known.get(row.provariadic, 0),
             prorettype=oid,
         )
-        for row in pgdata.procs_named(type_by_oid(like).name)
+        for row in pgdata.procs_named(type_by_oid(template).name)
     )
 
 

@@ -27,9 +27,9 @@ from shardforge.sql.catalog.typenames import catalog_row_type
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.types import oids
-from shardforge.sql.types.integers import written_oid
+from shardforge.sql.types.integers import parse_numeric_oid
 from shardforge.sql.types.textsearch_names import configuration_named, dictionary_named
-from shardforge.sql.types.tokens import behind_blanks, quoted_name
+from shardforge.sql.types.tokens import quoted_name, skip_blanks
 
 _BARE: Final = re.compile(r"[^.\s]*+", re.ASCII)
 
@@ -40,7 +40,7 @@ def split_name(text: str) -> list[str]:
     A huge part cannot name anything. It is truncated, because each lookup would hash it and each error would copy it.
     """
     parts: list[str] = Pile()
-    i = behind_blanks(text, 0)
+    i = skip_blanks(text, 0)
     while True:
         yield_point()
         if i < len(text) and text[i] == '"':
@@ -51,13 +51,13 @@ def split_name(text: str) -> list[str]:
         if not part:
             raise QueryError("invalid name syntax", "42602")
         parts.append(abridged(part))
-        i = behind_blanks(text, i)
+        i = skip_blanks(text, i)
         if i == len(text):
             return parts
         if text[i] != ".":
             raise QueryError("invalid name syntax", "42602")
         i += 1
-        i = behind_blanks(text, i)
+        i = skip_blanks(text, i)
 
 
 def _dotted(parts: list[str]) -> str:
@@ -209,9 +209,9 @@ def _operator(shared: Shared, text: str) -> int:
 def _operator_with_types(shared: Shared, text: str) -> int:
     name, rest = _name_and_rest(text)
     operands = sliced.split(rest[: len(rest) - rest.endswith(")")], ",")
-    wanted = frozen(0 if part.strip(BLANKS)[:5].lower() == "none" else _type(shared, part) for part in operands)
+    operand_types = frozen(0 if part.strip(BLANKS)[:5].lower() == "none" else _type(shared, part) for part in operands)
     for row in _operators(shared, name):
-        if (row.oprleft, row.oprright) == wanted:
+        if (row.oprleft, row.oprright) == operand_types:
             return row.oid
     raise QueryError(f"operator does not exist: {abridged(text)}", "42883")
 
@@ -240,12 +240,12 @@ def _role(shared: Shared, text: str) -> int:
     return found.id
 
 
-def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Shared, str], int]:
-    """Build a lookup function for objects of one kind. Without a catalog, `own` finds a built-in object."""
+def _object(kind: type[NamedObject], find_builtin: Callable[[str], int]) -> Callable[[Shared, str], int]:
+    """Build a lookup function for objects of one kind. Without a catalog, `find_builtin` finds a built-in object."""
 
     def look_up(shared: Shared, text: str) -> int:
         if shared.catalog is None:
-            return own(abridged(text.strip(BLANKS)))
+            return find_builtin(abridged(text.strip(BLANKS)))
         parts = split_name(text)
         require_usage(shared, parts)
         first = ("pg_catalog",) if shared.silent else ()  # stored text does not qualify built-in names
@@ -271,5 +271,5 @@ _LOOKUPS: dict[int, Callable[[Shared, str], int]] = {
 
 def lookup_reg_literal(shared: Shared, target: int, text: str) -> int:
     """The oid of a reg* literal, which is a number, '-' for none, or a name."""
-    written = written_oid(text)
+    written = parse_numeric_oid(text)
     return _LOOKUPS[target](shared, text) if written is None else written

@@ -79,9 +79,9 @@ def select_candidate[C: _HasTypes](
     `category_of` gives the categories of the candidates' types.
     """
     known = [i for i, oid in enumerate(actual) if oid != oids.UNKNOWN]
-    left = _best(candidates, lambda c: sum(c.types[i] == actual[i] for i in known))
-    if len(left) == 1:
-        return left[0]
+    remaining = _best(candidates, lambda c: sum(c.types[i] == actual[i] for i in known))
+    if len(remaining) == 1:
+        return remaining[0]
     categories = [category(oid) for oid in actual]
 
     def preferred_or_equal(candidate: C) -> int:
@@ -90,19 +90,19 @@ def select_candidate[C: _HasTypes](
             types[i] == actual[i] or (category_of(types[i]) == categories[i] and is_preferred(types[i])) for i in known
         )
 
-    left = _best(left, preferred_or_equal)
-    if len(left) == 1:
-        return left[0]
+    remaining = _best(remaining, preferred_or_equal)
+    if len(remaining) == 1:
+        return remaining[0]
     unknown = [i for i, oid in enumerate(actual) if oid == oids.UNKNOWN]
     if not unknown:
         return None
-    left = _by_category_of_unknowns(unknown, left, category_of)
-    if len(left) == 1:
-        return left[0]
+    remaining = _by_category_of_unknowns(unknown, remaining, category_of)
+    if len(remaining) == 1:
+        return remaining[0]
     distinct = {actual[i] for i in known}
     if len(distinct) == 1:
         assumed = [actual[known[0]]] * len(actual)
-        fitting = [c for c in left if can_coerce_all(assumed, c.types)]
+        fitting = [c for c in remaining if can_coerce_all(assumed, c.types)]
         if len(fitting) == 1:
             return fitting[0]
     return None
@@ -115,30 +115,30 @@ def _by_category_of_unknowns[C: _HasTypes](
 
     Each position takes the string category if any candidate has it there, or else the category that all agree on.
     """
-    wanted: dict[int, tuple[str, bool]] = {}
+    required: dict[int, tuple[str, bool]] = {}
     for i in unknown:
-        slot, has_preferred, conflict = "", False, False
+        chosen, has_preferred, conflict = "", False, False
         for candidate in candidates:
             oid = candidate.types[i]
-            own = category_of(oid)
-            if own == slot:
+            type_category = category_of(oid)
+            if type_category == chosen:
                 has_preferred = has_preferred or is_preferred(oid)
-            elif not slot or own == "S":
-                slot, has_preferred = own, is_preferred(oid)
+            elif not chosen or type_category == "S":
+                chosen, has_preferred = type_category, is_preferred(oid)
             else:
                 conflict = True
-        if conflict and slot != "S":
+        if conflict and chosen != "S":
             return candidates
-        wanted[i] = slot, has_preferred
-    left = [
+        required[i] = chosen, has_preferred
+    remaining = [
         c
         for c in candidates
         if all(
-            category_of(c.types[i]) == slot and (not preferred or is_preferred(c.types[i]))
-            for i, (slot, preferred) in wanted.items()
+            category_of(c.types[i]) == chosen and (not preferred or is_preferred(c.types[i]))
+            for i, (chosen, preferred) in required.items()
         )
     ]
-    return left or candidates
+    return remaining or candidates
 
 
 # ---------------------------------------------------------------- operators
@@ -242,9 +242,9 @@ def _by_name(row: pgdata.ProcRow, count: int, names: tuple[str, ...]) -> Functio
     if any(given == -1 and i < total - row.pronargdefaults for i, given in enumerate(order)):
         return None
     types = [0] * count
-    for own, given in enumerate(order):
+    for parameter, given in enumerate(order):
         if given >= 0:
-            types[given] = row.proargtypes[own]
+            types[given] = row.proargtypes[parameter]
     return FunctionCandidate(row, tuple(types), tuple(order), 0, order.count(-1))
 
 

@@ -11,7 +11,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import key_type
 
 
-def made_columns(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
+def computed_columns(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
     """Yield each column that a relation computes, with its source expressions or columns."""
     match node:
         case tree.Project(outputs=pairs) | tree.ProjectSet(outputs=pairs) | tree.CteScan(columns=pairs):

@@ -45,9 +45,9 @@ def _query(scope: Scope, node: Node) -> tuple[Query, Scope]:
 @binds("SubLink")
 def _bind_subquery(scope: Scope, node: Node) -> Expression:
     location = node.get("location", 0)
-    place = _FORBIDDEN.get(scope.clause)
-    if place is not None:
-        raise scope.shared.error(f"cannot use subquery in {place}", "0A000", location)
+    clause_name = _FORBIDDEN.get(scope.clause)
+    if clause_name is not None:
+        raise scope.shared.error(f"cannot use subquery in {clause_name}", "0A000", location)
     kind = node.get("subLinkType", "EXISTS_SUBLINK")
     if kind in ("ANY_SUBLINK", "ALL_SUBLINK"):
         return _any_or_all(scope, node, kind == "ANY_SUBLINK", location)

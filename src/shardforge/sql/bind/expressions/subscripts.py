@@ -37,7 +37,7 @@ def subscript(scope: Scope, base: Expression, steps: list[Node], location: int |
         key = coerce_type(scope, bind(scope, steps[0]["uidx"]), oids.TEXT, -1, IMPLICIT, location)
         return call_function(scope.shared, _HSTORE_TEXT, (base, key), location)
     if base.type == oids.NAME and len(steps) == 1 and not steps[0].get("is_slice"):
-        return _letter(scope, base, steps, location)
+        return _name_subscript(scope, base, steps, location)
     element = subscripted_type(scope, base.type, location)
     is_slice = any(step.get("is_slice") for step in steps)
     if is_slice and not element_of(base.type):
@@ -58,14 +58,14 @@ def subscripted_type(scope: Scope, container: int, location: int | None) -> int:
     return element
 
 
-def _letter(scope: Scope, name: Expression, steps: list[Node], location: int | None) -> Expression:
+def _name_subscript(scope: Scope, name: Expression, steps: list[Node], location: int | None) -> Expression:
     """Bind a subscript of a `name` value. Its characters are numbered from 0."""
     [(_, index)] = bind_steps(scope, steps)
     assert index is not None, "a plain subscript"
     shared = scope.shared
-    place = call_function(shared, _INT4_PLUS, (index, Const(1, oids.INT4)), location)
+    position = call_function(shared, _INT4_PLUS, (index, Const(1, oids.INT4)), location)
     text = call_function(shared, _NAME_TEXT, (name,), location)
-    letter = call_function(shared, _SUBSTR, (text, place, Const(1, oids.INT4)), location)
+    letter = call_function(shared, _SUBSTR, (text, position, Const(1, oids.INT4)), location)
     return call_function(shared, _TEXT_CHAR, (letter,), location)
 
 

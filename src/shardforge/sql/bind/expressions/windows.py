@@ -144,14 +144,14 @@ def _make(scope: Scope, node: Node, name: str | None) -> WindowDefinition:
 
 def _window_expression(scope: Scope, node: Node) -> Expression:
     """Bind a PARTITION BY or ORDER BY expression. An integer is a constant here, not a column position."""
-    made = resolve_unknown(scope, bind_in(scope, node, "window"), location_of(node))
+    expression = resolve_unknown(scope, bind_in(scope, node, "window"), location_of(node))
     windows = scope.window_columns()
-    for part in nodes(made):
+    for part in nodes(expression):
         if isinstance(part, ColumnRef) and part.column in windows:
             raise scope.shared.error(
                 "window functions are not allowed in window definitions", "42P20", location_of(node)
             )
-    return made
+    return expression
 
 
 def _partition(scope: Scope, items: list[Node]) -> tuple[Expression, ...]:

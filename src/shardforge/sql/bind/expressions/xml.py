@@ -58,9 +58,9 @@ def _bind_xml(scope: Scope, node: Node) -> Expression:
         args = [_text_if_unknown(scope, bind(scope, item)) for item in items]
     else:
         args = [coerce_to_specific(scope, bind(scope, item), *operand, location_of(item)) for item in items]
-    own = xml_name(node.get("name", ""), column=False)
+    element_name = xml_name(node.get("name", ""), column=False)
     result = oids.BOOL if kind == "is document" else oids.XML
-    return XmlValue(kind, own, tuple(names), tuple(named), tuple(args), result)
+    return XmlValue(kind, element_name, tuple(names), tuple(named), tuple(args), result)
 
 
 def _text_if_unknown(scope: Scope, expression: Expression) -> Expression:

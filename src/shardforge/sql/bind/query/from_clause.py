@@ -21,9 +21,9 @@ from shardforge.sql.bind.expressions.casts import (
 )
 from shardforge.sql.bind.expressions.declared_domains import differ_in_domain
 from shardforge.sql.bind.expressions.operators import make_operator
-from shardforge.sql.bind.known_columns import known_places, name_columns
+from shardforge.sql.bind.known_columns import alias_positions, name_columns
 from shardforge.sql.bind.partitions import table_item
-from shardforge.sql.bind.query.from_functions import bind_given_rows, bind_range_function, bind_table_construct
+from shardforge.sql.bind.query.from_functions import bind_range_function, bind_table_construct, bind_transition_table
 from shardforge.sql.bind.query.from_items import (
     CteItem,
     JoinItem,
@@ -69,7 +69,7 @@ def bind_from(scope: Scope, items: list[Node], first: RangeItem | None = None) -
 
     `first` is an item that is already bound and precedes the list, such as the target of an UPDATE.
     """
-    whole = first
+    joined = first
     for node in items:
         item, visible = bind_item(scope, node)
         check_names(scope, scope.namespace, visible)
@@ -77,10 +77,10 @@ def bind_from(scope: Scope, items: list[Node], first: RangeItem | None = None) -
             entry.lateral_only = True
             entry.lateral_ok = True
         scope.namespace += visible
-        whole = item if whole is None else cross(whole, item)
+        joined = item if joined is None else cross(joined, item)
     for entry in scope.namespace:
         entry.lateral_only = False
-    return whole
+    return joined
 
 
 def cross(left: RangeItem, right: RangeItem) -> JoinItem:
@@ -165,7 +165,7 @@ def bind_range_var(scope: Scope, node: Node) -> RangeItem:
     location = node.get("location", 0)
     item: RangeItem | None = None
     if schema is None:
-        item = _bind_cte(scope, name, alias, location) or bind_given_rows(scope, name, alias)
+        item = _bind_cte(scope, name, alias, location) or bind_transition_table(scope, name, alias)
     if item is None:
         item = open_relation(scope, node, alias)
         if scope.shared.definition.has_bindings:
@@ -191,8 +191,8 @@ def lookup_relation(scope: Scope, node: Node) -> Any:
         )
     found = relation_of(shared.catalog, node, shared.env.search_path)
     if found is None:
-        shown = node["relname"] if schema is None else f"{schema}.{node['relname']}"
-        raise shared.error(f'relation "{shown}" does not exist', "42P01", location)
+        qualified_name = node["relname"] if schema is None else f"{schema}.{node['relname']}"
+        raise shared.error(f'relation "{qualified_name}" does not exist', "42P01", location)
     if shared.env.meanings is not None:
         shared.env.meanings.relations[id(node)] = found
     if schema is not None and not shared.is_stored and isinstance(found, (Table, View)):
@@ -289,13 +289,13 @@ def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
         if view.search_path:
             shared.env.search_path = view.search_path
         with shared.env.needs.in_view(view):
-            return bind_query(Scope(shared), _locked(scope, alias, select_of(view)))
+            return bind_query(Scope(shared), _push_down_locking(scope, alias, select_of(view)))
     finally:
         shared.silent -= 1
         shared.env.search_path = path
 
 
-def _locked(scope: Scope, alias: str | None, query: Node) -> Node:
+def _push_down_locking(scope: Scope, alias: str | None, query: Node) -> Node:
     """Push the enclosing SELECT's locking clauses down into the query of a subquery or view."""
     clauses = [
         {"LockingClause": {key: value for key, value in clause.items() if key != "lockedRels"}}
@@ -340,7 +340,7 @@ def rename_columns(scope: Scope, item: RangeItem, alias: Node | None) -> None:
     if alias is None or "colnames" not in alias:
         return
     names = [c["String"].get("sval", "") for c in alias["colnames"]]
-    columns = known_places(item)
+    columns = alias_positions(item)
     if len(names) > len(columns):
         kind = "join expression" if isinstance(item, JoinItem) else "table"
         raise scope.shared.error(
@@ -362,7 +362,7 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
     scope.lateral_active, scope.clause = lateral, "from_subselect"
     child = Scope(scope.shared, scope)
     try:
-        query = bind_query(child, _locked(scope, alias, node["subquery"]["SelectStmt"]))
+        query = bind_query(child, _push_down_locking(scope, alias, node["subquery"]["SelectStmt"]))
     finally:
         scope.lateral_active, scope.clause = before, clause
     item = SubqueryItem(scope.shared, query, alias or UNNAMED_SUBQUERY)
@@ -382,15 +382,15 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
 def _bind_join(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry]]:
     kind = _JOINS[node.get("jointype", "JOIN_INNER")]
     left, left_visible = bind_item(scope, node["larg"])
-    outside = scope.namespace
+    outer_namespace = scope.namespace
     for entry in left_visible:
         entry.lateral_only = True
         entry.lateral_ok = kind in ("inner", "left")
-    scope.namespace = [*outside, *left_visible]
+    scope.namespace = [*outer_namespace, *left_visible]
     try:
         right, right_visible = bind_item(scope, node["rarg"])
     finally:
-        scope.namespace = outside
+        scope.namespace = outer_namespace
     check_names(scope, left_visible, right_visible)
     visible = [*left_visible, *right_visible]
     for entry in visible:
@@ -403,18 +403,18 @@ def _bind_join(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry
     merged: list[RangeColumn] = []
     condition: Expression | None = None
     if names is not None:
-        condition = _using(scope, kind, names, left_columns, right_columns, merged)
+        condition = _bind_using(scope, kind, names, left_columns, right_columns, merged)
     elif "quals" in node:
-        condition = _on(scope, node["quals"], visible)
+        condition = _bind_on(scope, node["quals"], visible)
     if kind in ("left", "full"):
         _mark_nullable(right)
     if kind in ("right", "full"):
         _mark_nullable(left)
-    shown = "cross" if kind == "inner" and condition is None else kind
-    return _joined(scope, node, shown, condition, (left, right), visible, merged, names)
+    join_kind = "cross" if kind == "inner" and condition is None else kind
+    return _make_join_item(scope, node, join_kind, condition, (left, right), visible, merged, names)
 
 
-def _joined(
+def _make_join_item(
     scope: Scope,
     node: Node,
     kind: str,
@@ -465,7 +465,7 @@ def _mark_nullable(item: RangeItem) -> None:
         _mark_nullable(item.right)
 
 
-def _on(scope: Scope, node: Node, visible: list[NamespaceEntry]) -> Expression:
+def _bind_on(scope: Scope, node: Node, visible: list[NamespaceEntry]) -> Expression:
     outside, scope.namespace = scope.namespace, visible
     try:
         return bind_condition(scope, node, "join", "JOIN/ON")
@@ -482,7 +482,7 @@ def _using_names(node: Node, left: list[RangeColumn], right: list[RangeColumn]) 
     return None
 
 
-def _only(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> RangeColumn:
+def _using_column(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> RangeColumn:
     found = [c for c in columns if c.name == name]
     if not found:
         raise scope.shared.error(f'column "{name}" specified in USING clause does not exist in {side} table', "42703")
@@ -492,7 +492,7 @@ def _only(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> Ran
     return found[0]
 
 
-def _using(
+def _bind_using(
     scope: Scope,
     kind: str,
     names: list[str],
@@ -507,7 +507,7 @@ def _using(
         if name in seen:
             raise scope.shared.error(f'column name "{name}" appears more than once in USING clause', "42701")
         seen.add(name)
-        a, b = _only(scope, left, name, "left"), _only(scope, right, name, "right")
+        a, b = _using_column(scope, left, name, "left"), _using_column(scope, right, name, "right")
         x, y = scope.use(a, scope, None), scope.use(b, scope, None)
         test = coerce_to_target(scope, make_operator(scope, ("=",), x, y, None), oids.BOOL, -1, ASSIGNMENT)
         assert test is not None, "= yields boolean"
@@ -531,12 +531,12 @@ def _merge(
     if kind == "full":
         expression: Expression = Coalesce((x, y), target, typmod)
         return RangeColumn(name, target, typmod, a.item, expression=expression)
-    column, made = (b, y) if kind == "right" else (a, x)
+    column, value = (b, y) if kind == "right" else (a, x)
     if kind == "inner" and not isinstance(x, (ColumnRef, Relabel)) and isinstance(y, ColumnRef):
-        column, made = b, y
+        column, value = b, y
     if differ_in_domain(scope, x, y):
-        scope.shared.base_casts[id(made)] = made
-    elif isinstance(made, ColumnRef) and made.type == column.type and column.expression is None:
+        scope.shared.base_casts[id(value)] = value
+    elif isinstance(value, ColumnRef) and value.type == column.type and column.expression is None:
         return RangeColumn(
             name,
             column.type,
@@ -546,7 +546,7 @@ def _merge(
             column.attnum,
             source=column,
         )
-    return RangeColumn(name, target, typmod, column.item, expression=made)
+    return RangeColumn(name, target, typmod, column.item, expression=value)
 
 
 def key_of(scope: Scope, item: RangeItem) -> ColumnId:

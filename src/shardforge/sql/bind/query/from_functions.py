@@ -75,20 +75,20 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     called: list[Expression] = []
     item.places = []
     for expression, (function, definitions) in zip(bound, pairs, strict=True):
-        given = definitions or outer_definitions
-        fields = _fields(scope, expression, function, given, alias if len(pairs) == 1 else None)
-        called.append(_declared(scope, expression, fields, given) if given else expression)
+        column_defs = definitions or outer_definitions
+        fields = _fields(scope, expression, function, column_defs, alias if len(pairs) == 1 else None)
+        called.append(_apply_column_definitions(scope, expression, fields, column_defs) if column_defs else expression)
         group = []
         for name, type_oid, typmod in fields:
             column = RangeColumn(name, type_oid, typmod, item, 0, len(columns) + 1, scope.shared.new_column())
             columns.append(column)
             assert column.id is not None
             group.append(column.id)
-        for definition, made, (_, type_oid, _) in zip(given, group, fields, strict=False):
-            _collate(scope, made, type_oid, definition["ColumnDef"])
+        for definition, column_id, (_, type_oid, _) in zip(column_defs, group, fields, strict=False):
+            _collate(scope, column_id, type_oid, definition["ColumnDef"])
         groups.append(tuple(group))
-        own, row = columns[len(columns) - len(group) :], scope.shared.catalog.row_type(expression.type)
-        item.places += own if row is None else name_columns(scope.shared.definition, row, own)
+        function_columns, row = columns[len(columns) - len(group) :], scope.shared.catalog.row_type(expression.type)
+        item.places += function_columns if row is None else name_columns(scope.shared.definition, row, function_columns)
         if row is not None and len(pairs) == 1 and not node.get("ordinality"):
             item.row_type = row.type_oid
     if len(columns) == 1 and not node.get("ordinality") and not _is_row(scope, bound[0]):
@@ -104,7 +104,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     return item
 
 
-def _declared(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
+def _apply_column_definitions(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
     """Annotate a `record` expression with the fields and domains that a column definition list declares.
 
     A NULL is exempt from a domain's constraints if it already has that domain (`domain_nulls`). For a user-defined
@@ -114,8 +114,8 @@ def _declared(scope: Scope, record: Expression, fields: Fields, definitions: lis
     is_own = isinstance(record, Call) and record.proc >= FIRST_USER_OID
     domains = tuple(written_type(scope.shared, one["ColumnDef"]["typeName"]).domain for one in definitions)
     checks: list[Expression] = []
-    for place, (domain, (_, type_oid, typmod)) in enumerate(zip(domains, fields, strict=True)):
-        value = FieldSelect(Placeholder(oids.RECORD), place, type_oid, typmod)
+    for position, (domain, (_, type_oid, typmod)) in enumerate(zip(domains, fields, strict=True)):
+        value = FieldSelect(Placeholder(oids.RECORD), position, type_oid, typmod)
         if (checked := in_domains(scope.shared, value, domain)) is not value:
             checks.append(passing_nulls(checked, EVERYWHERE, value) if is_own else checked)
     if isinstance(record, Call):
@@ -148,8 +148,8 @@ def bind_table_construct(scope: Scope, kind: str, node: Node) -> RangeItem:
     item = FunctionItem(node.get("alias", {}).get("aliasname", name), lambda: FunctionScan((table,), (ids,)))
     item.aliased, item.lateral = "alias" in node, True
     item.columns = [
-        RangeColumn(column.name, column.type, column.typmod, item, 0, place + 1, ids[place])
-        for place, column in enumerate(columns)
+        RangeColumn(column.name, column.type, column.typmod, item, 0, position + 1, ids[position])
+        for position, column in enumerate(columns)
     ]
     scope.register(item.columns)
     return item
@@ -235,7 +235,7 @@ def _scalar_name(row: pgdata.ProcRow | None, function: Node, alias: str | None) 
     return alias or column_name(function)
 
 
-def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
+def bind_transition_table(scope: Scope, name: str, alias: str) -> RangeItem | None:
     """Bind a transition table, whose rows are held in a routine's variable. None if there is none of this name."""
     variables = scope.shared.variables
     found = None if variables is None else variables.relation(name)
@@ -245,8 +245,8 @@ def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
     row = scope.shared.catalog.row_type(row_type)
     item = FunctionItem(alias, lambda: scan)
     columns = [
-        RangeColumn(c.name, c.type_oid, c.typmod, item, 0, place, scope.shared.new_column(), collation=c.collation)
-        for place, c in enumerate(() if row is None else fields_of(row), 1)
+        RangeColumn(c.name, c.type_oid, c.typmod, item, 0, position, scope.shared.new_column(), collation=c.collation)
+        for position, c in enumerate(() if row is None else fields_of(row), 1)
     ]
     ids = tuple(column.id for column in columns if column.id is not None)
     item.columns = columns

@@ -111,7 +111,7 @@ class RangeItem(ABC):
         """A column that is NULL only where an outer join has found no row."""
         return self.system_column("(present)", PRESENT, oids.BOOL)
 
-    def _marked(self, relation: Relation) -> Relation:
+    def _with_presence(self, relation: Relation) -> Relation:
         """Add the `presence` column to the relation, if it is used."""
         marker = self.system.get(PRESENT)
         if marker is None or marker.id is None:
@@ -215,7 +215,7 @@ class SubqueryItem(RangeItem):
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]
 
     def build(self) -> Relation:
-        return self._marked(AllowedRows(self.query.root) if self.barrier else self.query.root)
+        return self._with_presence(AllowedRows(self.query.root) if self.barrier else self.query.root)
 
 
 class CteItem(RangeItem):
@@ -243,7 +243,7 @@ class CteItem(RangeItem):
         )
 
     def build(self) -> Relation:
-        return self._marked(CteScan(self.number, self.pairs))
+        return self._with_presence(CteScan(self.number, self.pairs))
 
 
 class FunctionItem(RangeItem):
@@ -256,7 +256,7 @@ class FunctionItem(RangeItem):
         self.make = make
 
     def build(self) -> Relation:
-        return self._marked(self.make())
+        return self._with_presence(self.make())
 
 
 class RelationItem(RangeItem):
@@ -269,7 +269,7 @@ class RelationItem(RangeItem):
         self.relation = relation
 
     def build(self) -> Relation:
-        return self._marked(self.relation)
+        return self._with_presence(self.relation)
 
 
 class JoinItem(RangeItem):

@@ -54,17 +54,17 @@ class Keys:
         """
         if target.key is not None:
             return target.key
-        alone = _is_constant(target.expression)
+        is_exclusive = _is_constant(target.expression)
         for offset, known in enumerate(self.expressions):
-            if not alone and same(known, target.expression):
+            if not is_exclusive and same(known, target.expression):
                 if not listed or self._entries.get(offset, target) is target:
                     return offset
-                alone = True
+                is_exclusive = True
         self.expressions.append(target.expression)
         offset = len(self.expressions) - 1
         if listed:
             self._entries[offset] = target
-        if alone:
+        if is_exclusive:
             target.key = offset
         return offset
 
@@ -182,15 +182,15 @@ class Regrouping:
         owned = self.scope.own.get(column)
         if owned is None:
             return reference
-        if self._determined(owned):
-            made = self.scope.shared.new_column()
-            self._extra[column] = made
-            self._made.add(made)
-            self.keys.append((made, ColumnRef(column, reference.type, reference.typmod)))
+        if self._is_dependent_on_keys(owned):
+            key_column = self.scope.shared.new_column()
+            self._extra[column] = key_column
+            self._made.add(key_column)
+            self.keys.append((key_column, ColumnRef(column, reference.type, reference.typmod)))
             if self.sets is not None:
                 offset = len(self.keys) - 1
                 self.sets = [(*each, offset) for each in self.sets]
-            return ColumnRef(made, reference.type, reference.typmod)
+            return ColumnRef(key_column, reference.type, reference.typmod)
         name = owned.name if owned.item.alias is None else f"{owned.item.alias}.{owned.name}"
         if self._depth:
             message = f'subquery uses ungrouped column "{name}" from outer query'
@@ -199,7 +199,7 @@ class Regrouping:
         location = self.scope.shared.location_of(reference)
         raise self.scope.shared.error(message, "42803", location, detail=self._detail)
 
-    def _determined(self, column: RangeColumn) -> bool:
+    def _is_dependent_on_keys(self, column: RangeColumn) -> bool:
         """Whether the keys include the primary key of the column's table."""
         table = column.item.table
         if table is None or not table.indexes:
@@ -207,18 +207,18 @@ class Regrouping:
         primary = next((index for index in table.indexes if index.is_primary_key and index.unique), None)
         if primary is None:
             return False
-        wanted = {part.column_id for part in primary.columns}
-        held = {
+        primary_attnums = {part.column_id for part in primary.columns}
+        grouped_attnums = {
             self.scope.own[c].attnum
             for c in self._common
             if c in self.scope.own and self.scope.own[c].item is column.item
         }
-        if not wanted <= held:
+        if not primary_attnums <= grouped_attnums:
             return False
         self.scope.shared.definition.record(Binding(Sort.CONSTRAINT, (), (table.type_oid,), oid=primary.constraint_oid))
-        asked = self.scope.shared.env.grouping_keys
-        if asked is not None:
-            asked.add(primary.constraint_oid)
+        used_constraints = self.scope.shared.env.grouping_keys
+        if used_constraints is not None:
+            used_constraints.add(primary.constraint_oid)
         return True
 
     def relation(self, below: Relation) -> Aggregate:
@@ -241,9 +241,9 @@ class Regrouping:
         outputs: list[tuple[ColumnId, Expression]] = []
         for position, (column, key) in enumerate(self.keys):
             if has_set(key):
-                made = self.scope.shared.new_column()
-                outputs.append((made, key))
-                self.keys[position] = (column, ColumnRef(made, key.type, key.typmod))
+                expanded = self.scope.shared.new_column()
+                outputs.append((expanded, key))
+                self.keys[position] = (column, ColumnRef(expanded, key.type, key.typmod))
         passed = {
             part.column: part
             for part in nodes((self.keys, tuple(self.scope.aggregates.values())))

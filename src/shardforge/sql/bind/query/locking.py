@@ -51,9 +51,9 @@ class Locks:
     def add(self, key: ColumnId, table: Table, strength: int, policy: str) -> None:
         """Add a table to lock. If it is requested twice, the stronger request wins."""
         if key in self.wanted:
-            _, other, its = self.wanted[key]
-            strength = max(strength, other)
-            policy = max(policy, its, key=_RANKS.__getitem__)
+            _, old_strength, old_policy = self.wanted[key]
+            strength = max(strength, old_strength)
+            policy = max(policy, old_policy, key=_RANKS.__getitem__)
         self.wanted[key] = (table, strength, policy)
         if key not in self.above:
             self.above[key] = self.scope.shared.new_column()

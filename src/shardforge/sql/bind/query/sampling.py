@@ -21,12 +21,12 @@ from shardforge.sql.bind.typenames import strings
 from shardforge.sql.types import oids
 
 _METHODS: Final = ("bernoulli", "system")
-_DRAWN: Final = 3313
+_SAMPLE_PROC: Final = 3313
 """The oid of bernoulli(internal), reused as the sampling function.
 
 Its argument is the percentage to sample. For SYSTEM_ROWS it is the row count, which the function only validates.
 """
-_DRAWN_AGAIN: Final = 3314
+_REPEATABLE_SAMPLE_PROC: Final = 3314
 """The oid of system(internal), reused for REPEATABLE. Its arguments are the percentage, the ctid and the seed."""
 _RANDOM: Final = 1598  # the pg_proc oid of random()
 
@@ -46,25 +46,25 @@ def sample(scope: Scope, item: RangeItem, node: Node) -> None:
     if by_rows:
         if "repeatable" in node:
             raise shared.error(f"tablesample method {method} does not support REPEATABLE", "0A000", location)
-        count = Call(_DRAWN, (_number(scope, given[0], oids.INT8),), oids.INT8, strict=False)
+        count = Call(_SAMPLE_PROC, (_number(scope, given[0], oids.INT8),), oids.INT8, strict=False)
         order = (SortKey(call_function(shared, _RANDOM, ()), descending=False, nulls_first=False),)
         item.sample = lambda rows: Limit(Sort(rows, order), count, None)
         return
-    share = _number(scope, given[0], oids.FLOAT4)
+    percent = _number(scope, given[0], oids.FLOAT4)
     if "repeatable" not in node:
         item.sample = partial(
-            Filter, condition=Call(_DRAWN, (share,), oids.BOOL, volatile="v", strict=False, name="bernoulli")
+            Filter, condition=Call(_SAMPLE_PROC, (percent,), oids.BOOL, volatile="v", strict=False, name="bernoulli")
         )
         return
     number, kind = SYSTEM_COLUMNS["ctid"]
-    place = scope.use(item.system_column("ctid", number, kind), scope, None)
-    args = (share, place, _number(scope, node["repeatable"], oids.FLOAT8))
-    item.sample = partial(Filter, condition=Call(_DRAWN_AGAIN, args, oids.BOOL, strict=False))
+    ctid = scope.use(item.system_column("ctid", number, kind), scope, None)
+    args = (percent, ctid, _number(scope, node["repeatable"], oids.FLOAT8))
+    item.sample = partial(Filter, condition=Call(_REPEATABLE_SAMPLE_PROC, args, oids.BOOL, strict=False))
 
 
-def _number(scope: Scope, node: Node, wanted: int) -> Expression:
+def _number(scope: Scope, node: Node, target: int) -> Expression:
     value = bind_in(scope, node, "from_function")
-    made = coerce_to_target(scope, value, wanted, -1, EXPLICIT, location_of(node))
+    made = coerce_to_target(scope, value, target, -1, EXPLICIT, location_of(node))
     if made is None:
         raise scope.shared.error("the argument of TABLESAMPLE must be a number", "42804", location_of(node))
     return made

@@ -75,14 +75,14 @@ def _search(clause: Node, names: Iterable[str], error: Raise) -> _Added:
 def _cycle(clause: Node, names: Iterable[str], error: Raise) -> tuple[_Added, _Added]:
     columns = _columns(clause["cycle_col_list"], names, "cycle", error)
     mark, path = clause["cycle_mark_column"], clause["cycle_path_column"]
-    met = _operation("=", _row(columns), _column(_TERM, path), "AEXPR_OP_ANY")
+    is_cycle = _operation("=", _row(columns), _column(_TERM, path), "AEXPR_OP_ANY")
     value, default = clause["cycle_mark_value"], clause["cycle_mark_default"]
 
     def marked(condition: Node) -> Node:
         return {"CaseExpr": {"args": [{"CaseWhen": {"expr": condition, "result": value}}], "defresult": default}}
 
     first = marked({"A_Const": {"boolval": {}}})  # CASE WHEN false: the default, cast to the common type of both marks
-    return _Added("cycle mark", mark, first, marked(met)), _path("cycle path", path, columns)
+    return _Added("cycle mark", mark, first, marked(is_cycle)), _path("cycle path", path, columns)
 
 
 def _columns(wanted: list[Node], names: Iterable[str], word: str, error: Raise) -> list[Node]:
@@ -116,7 +116,7 @@ def _item_names(items: Any) -> Iterator[str | None]:
             yield node.get("alias", {}).get("aliasname") or node.get("relname")
 
 
-def _without_star(target: Node, step: Node, alias: str, names: list[str]) -> list[Node]:
+def _expand_star(target: Node, step: Node, alias: str, names: list[str]) -> list[Node]:
     """Expand a star in the recursive term's select list, so that it excludes the added columns."""
     fields = target["ResTarget"]["val"].get("ColumnRef", {}).get("fields", [{}])
     if "A_Star" not in fields[-1] or len(fields) > 2:
@@ -131,14 +131,14 @@ def _without_star(target: Node, step: Node, alias: str, names: list[str]) -> lis
     return list(map(_target, entries))
 
 
-def without_clauses(node: Node, error: Raise) -> Node:
+def rewrite_search_cycle(node: Node, error: Raise) -> Node:
     """Rewrite a CommonTableExpr without SEARCH and CYCLE. `error` builds an exception from (message, SQLSTATE)."""
     name, query = node["ctename"], node["ctequery"].get("SelectStmt", {})
     if query.get("op") != "SETOP_UNION" or query["rarg"].get("op") != "SETOP_NONE":
         raise error("WITH query is not recursive", "42601")
     alias = _alias(query["rarg"].get("fromClause", ()), name)
-    own_queries = query["rarg"].get("withClause", {}).get("ctes", ())
-    if alias is None or any(item["CommonTableExpr"]["ctename"] == name for item in own_queries):
+    inner_ctes = query["rarg"].get("withClause", {}).get("ctes", ())
+    if alias is None or any(item["CommonTableExpr"]["ctename"] == name for item in inner_ctes):
         text = 'with a SEARCH or CYCLE clause, the recursive reference to WITH query "{}" must be at the top level'
         raise error(text.format(name) + " of its right-hand SELECT", "0A000")
     given = [item["String"]["sval"] for item in node.get("aliascolnames", ())]
@@ -169,14 +169,14 @@ def without_clauses(node: Node, error: Raise) -> Node:
         }
 
     step = query["rarg"]
-    written = [entry for target in step["targetList"] for entry in _without_star(target, step, alias, names)]
+    written = [entry for target in step["targetList"] for entry in _expand_star(target, step, alias, names)]
     step = {**step, "targetList": written + [_target(_column(alias, column.name)) for column in added]}
     if "cycle_clause" in node:
         clause = node["cycle_clause"]
-        goes_on = _operation("<>", _column(alias, clause["cycle_mark_column"]), clause["cycle_mark_value"])
+        not_cycle = _operation("<>", _column(alias, clause["cycle_mark_column"]), clause["cycle_mark_value"])
         where = step.get("whereClause")
-        both = {"BoolExpr": {"boolop": "AND_EXPR", "args": [where, goes_on]}}
-        step["whereClause"] = goes_on if where is None else both
+        both = {"BoolExpr": {"boolop": "AND_EXPR", "args": [where, not_cycle]}}
+        step["whereClause"] = not_cycle if where is None else both
     marked(step, definition_of(node))
     own = [column.name for column in added]
     union = {

@@ -169,17 +169,17 @@ def _bind_distinct(select: Select, items: list[Node]) -> None:
 
 def _check_distinct_on(select: Select, sites: list[int | None]) -> None:
     """Check that the DISTINCT ON expressions match the leading ORDER BY expressions, in any order."""
-    left = list(select.distinct_on)
+    unmatched = list(select.distinct_on)
     for target, _ in select.sort:
-        if not left:
+        if not unmatched:
             return
-        if target in left:
-            left.remove(target)
+        if target in unmatched:
+            unmatched.remove(target)
         elif target not in select.distinct_on:
             raise select.scope.shared.error(
                 "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
                 "42P10",
-                sites[select.distinct_on.index(left[0])],
+                sites[select.distinct_on.index(unmatched[0])],
             )
 
 
@@ -194,12 +194,12 @@ def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression 
             continue
         word = clause.upper()
         bound = bind_in(scope, item, clause)
-        made = coerce_to_specific(scope, bound, oids.INT8, word, location_of(item))
-        if not references(made).isdisjoint(scope.own):
+        value = coerce_to_specific(scope, bound, oids.INT8, word, location_of(item))
+        if not references(value).isdisjoint(scope.own):
             raise scope.shared.error(f"argument of {word} must not contain variables", "42P10", location_of(item))
-        if ties and clause == "limit" and isinstance(made, Const) and made.value is None:
+        if ties and clause == "limit" and isinstance(value, Const) and value.value is None:
             raise scope.shared.error("row count cannot be null in FETCH FIRST ... WITH TIES clause", "2201W")
-        found.append(None if isinstance(made, Const) and made.value is None else made)
+        found.append(None if isinstance(value, Const) and value.value is None else value)
     limit, offset = found
     return None if limit is None and offset is None else (limit, offset, ties)
 
@@ -367,11 +367,11 @@ def _top(select: Select, relation: Relation) -> Query:
     if select.locks is not None:
         outputs += select.locks.passed_through()
     # Apply DISTINCT ON before expanding the set-returning functions that it does not depend on.
-    later = tuple((column, value) for column, value in outputs if has_set(value)) if _sets_last(select) else ()
-    kept = tuple(output for output in outputs if output not in later)
-    if later:
-        used = dict.fromkeys(part.column for part in nodes(later) if isinstance(part, ColumnRef))
-        relation = Project(relation, kept + tuple((column, ColumnRef(column, 0)) for column in used))
+    srf_outputs = tuple((column, value) for column, value in outputs if has_set(value)) if _defers_srfs(select) else ()
+    plain_outputs = tuple(output for output in outputs if output not in srf_outputs)
+    if srf_outputs:
+        used = dict.fromkeys(part.column for part in nodes(srf_outputs) if isinstance(part, ColumnRef))
+        relation = Project(relation, plain_outputs + tuple((column, ColumnRef(column, 0)) for column in used))
     else:
         relation = ProjectSet(relation, outputs) if scope.has_srf else Project(relation, outputs)
     if select.distinct:
@@ -383,9 +383,9 @@ def _top(select: Select, relation: Relation) -> Query:
         relation = Sort(relation, tuple(keys))
     if select.distinct_on:
         relation = Distinct(relation, tuple(_output(t) for t in select.distinct_on))
-    if later:
-        passed = tuple((column, ColumnRef(column, value.type, value.typmod)) for column, value in kept)
-        relation = ProjectSet(relation, passed + later)
+    if srf_outputs:
+        passed = tuple((column, ColumnRef(column, value.type, value.typmod)) for column, value in plain_outputs)
+        relation = ProjectSet(relation, passed + srf_outputs)
     if select.locks is not None:
         relation = select.locks.wrap(relation)
     if select.limit is not None:
@@ -393,7 +393,7 @@ def _top(select: Select, relation: Relation) -> Query:
     return Query(relation, tuple(_column(target) for target in select.targets if not target.junk))
 
 
-def _sets_last(select: Select) -> bool:
+def _defers_srfs(select: Select) -> bool:
     """Whether to expand set-returning functions after DISTINCT ON.
 
     This requires an ORDER BY, and that no key of ORDER BY or DISTINCT ON returns a set.

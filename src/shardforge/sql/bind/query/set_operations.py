@@ -86,10 +86,10 @@ class Branch:
             return query.root, tuple(o.column for o in query.outputs)
         outputs: list[tuple[ColumnId, Expression]] = []
         for offset, output in enumerate(query.outputs):
-            made: Expression = ColumnRef(output.column, output.type, output.typmod)
+            value: Expression = ColumnRef(output.column, output.type, output.typmod)
             if offset in self._casts:
-                made = coerce_type(scope, made, self._casts[offset], -1, IMPLICIT)
-            outputs.append((scope.shared.new_column(), made))
+                value = coerce_type(scope, value, self._casts[offset], -1, IMPLICIT)
+            outputs.append((scope.shared.new_column(), value))
         return Project(query.root, tuple(outputs)), tuple(column for column, _ in outputs)
 
 

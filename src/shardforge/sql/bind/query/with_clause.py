@@ -10,7 +10,7 @@ from typing import Any
 
 from shardforge.sql.bind.definitions import definition_of, marked
 from shardforge.sql.bind.expressions.casts import choose_common_type, type_name
-from shardforge.sql.bind.query.search_clause import without_clauses
+from shardforge.sql.bind.query.search_clause import rewrite_search_cycle
 from shardforge.sql.bind.query.select import bind_query, bind_simple
 from shardforge.sql.bind.query.set_operations import Branch
 from shardforge.sql.bind.query.sorting import require_equality
@@ -26,7 +26,7 @@ from shardforge.sql.bind.tree import (
     With,
 )
 
-_CHANGES = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
+_DML_STATEMENTS = ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")
 
 
 def wrap_with(entries: list[CteEntry], body: Relation) -> Relation:
@@ -51,7 +51,7 @@ def bind_with(scope: Scope, node: Node) -> list[CteEntry]:
             )
         seen.add(item["ctename"])
     entries: list[CteEntry] = []
-    for item in _by_need(scope, items) if recursive else items:
+    for item in _in_dependency_order(scope, items) if recursive else items:
         with scope.shared.within(item):
             entry = _bind_cte(scope, item, recursive, entries)
         scope.ctes[item["ctename"]] = entry
@@ -59,23 +59,23 @@ def bind_with(scope: Scope, node: Node) -> list[CteEntry]:
     return entries
 
 
-def _by_need(scope: Scope, items: list[Node]) -> list[Node]:
+def _in_dependency_order(scope: Scope, items: list[Node]) -> list[Node]:
     """Sort the queries of a WITH RECURSIVE topologically, since they can have forward references."""
-    waiting = {
+    dependencies = {
         item["ctename"]: {
             other["ctename"] for other in items if other is not item and _mentions(item["ctequery"], other["ctename"])
         }
         for item in items
     }
     ordered: list[Node] = []
-    while waiting:
-        ready = next((item for item in items if waiting.get(item["ctename"]) == set()), None)
+    while dependencies:
+        ready = next((item for item in items if dependencies.get(item["ctename"]) == set()), None)
         if ready is None:
-            at = next(item for item in items if item["ctename"] in waiting).get("location", 0)
+            at = next(item for item in items if item["ctename"] in dependencies).get("location", 0)
             raise scope.shared.error("mutual recursion between WITH items is not implemented", "0A000", at)
         ordered.append(ready)
-        del waiting[ready["ctename"]]
-        for needed in waiting.values():
+        del dependencies[ready["ctename"]]
+        for needed in dependencies.values():
             needed.discard(ready["ctename"])
     return ordered
 
@@ -85,12 +85,12 @@ def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry])
     name = node["ctename"]
     location = node.get("location", 0)
     if "search_clause" in node or "cycle_clause" in node:
-        node = without_clauses(node, lambda message, sqlstate: scope.shared.error(message, sqlstate, location))
+        node = rewrite_search_cycle(node, lambda message, sqlstate: scope.shared.error(message, sqlstate, location))
         marked(node["ctequery"]["SelectStmt"], definition_of(node))
     entry = CteEntry(scope.shared.new_cte(), name, definition_of(node))
     query = node["ctequery"]
     kind = next(iter(query))
-    if kind in _CHANGES:
+    if kind in _DML_STATEMENTS:
         if recursive and _mentions(query, name):
             message = f'recursive query "{name}" must not contain data-modifying statements'
             raise scope.shared.error(message, "42P19", location)
@@ -167,11 +167,11 @@ def _references(node: Any, name: str, within: str = "") -> Iterator[tuple[Node, 
     if not isinstance(node, dict):
         return
     if "withClause" in node:
-        own = [item["CommonTableExpr"] for item in node["withClause"]["ctes"]]
-        at = next((n for n, item in enumerate(own) if item["ctename"] == name), None)
+        inner_ctes = [item["CommonTableExpr"] for item in node["withClause"]["ctes"]]
+        at = next((n for n, item in enumerate(inner_ctes) if item["ctename"] == name), None)
         # An inner WITH query shadows the name. Without RECURSIVE, it does so only after its own body.
         if at is not None:
-            outside = [] if node["withClause"].get("recursive") else own[: at + 1]
+            outside = [] if node["withClause"].get("recursive") else inner_ctes[: at + 1]
             yield from _references([item["ctequery"] for item in outside], name, within)
             return
     var = node.get("RangeVar")

@@ -55,45 +55,45 @@ def _with_format(scope: Scope, node: Node) -> tuple[Expression, str]:
     return value, format_of(scope, node["format"], value.type, is_input=True)
 
 
-def _as_document(scope: Scope, value: Expression, words: str, target: int) -> Expression | None:
+def _as_document(scope: Scope, value: Expression, format_text: str, target: int) -> Expression | None:
     """Convert a value to json or jsonb. None if there is no such cast."""
     if value.type == target:
         return value
     source: Expression = Placeholder(value.type)
-    if words and value.type == oids.BYTEA:
+    if format_text and value.type == oids.BYTEA:
         source = call_function(scope.shared, _CONVERT_FROM, (source, _UTF8))
     conversion = coerce_to_target(scope, source, target, -1, EXPLICIT)
-    return None if conversion is None else JsonInput(value, conversion, words, target)
+    return None if conversion is None else JsonInput(value, conversion, format_text, target)
 
 
 def bind_member(scope: Scope, node: Node) -> Expression:
     """Bind a value that becomes a member of an object or an array."""
-    value, words = _with_format(scope, node)
-    if not words or value.type in DOCUMENTS:
+    value, format_text = _with_format(scope, node)
+    if not format_text or value.type in DOCUMENTS:
         return value
-    made = _as_document(scope, value, words, oids.JSON) if is_serialized(value.type) else None
-    if made is None:
+    document = _as_document(scope, value, format_text, oids.JSON) if is_serialized(value.type) else None
+    if document is None:
         message = "cannot use non-string types with explicit FORMAT JSON clause"
         raise scope.shared.error(message, "42804", node["format"].get("location"))
-    return made
+    return document
 
 
 def bind_document(scope: Scope, node: Node) -> Expression:
     """Bind the document to which a JSON path is applied (its context item), as jsonb."""
-    value, words = _with_format(scope, node)
-    made = _as_document(scope, value, words, oids.JSONB)
-    if made is None:
+    value, format_text = _with_format(scope, node)
+    document = _as_document(scope, value, format_text, oids.JSONB)
+    if document is None:
         raise cannot_cast(scope, value.type, oids.JSONB, location_of(node["raw_expr"]))
-    return made
+    return document
 
 
 def bind_variables(scope: Scope, node: Node) -> tuple[JsonVariable, ...]:
     """Bind a node's PASSING clause. Text becomes a JSON string, unless FORMAT JSON marks it as a document."""
     variables = []
     for item in node.get("passing", []):
-        value, words = _with_format(scope, item["JsonArgument"]["val"])
-        if words or not is_serialized(value.type):
-            value = _as_document(scope, value, words, oids.JSONB) or value
+        value, format_text = _with_format(scope, item["JsonArgument"]["val"])
+        if format_text or not is_serialized(value.type):
+            value = _as_document(scope, value, format_text, oids.JSONB) or value
         variables.append(JsonVariable(item["JsonArgument"]["name"], value))
     return tuple(variables)
 
@@ -120,7 +120,7 @@ def returning(scope: Scope, node: Node, default: int) -> tuple[WrittenType, str]
     return target, format_of(scope, output["returning"]["format"], target.oid, is_input=False)
 
 
-def returned(scope: Scope, document: Expression, target: WrittenType, words: str) -> JsonOutput:
+def returned(scope: Scope, document: Expression, target: WrittenType, format_text: str) -> JsonOutput:
     """Convert a constructed document to the RETURNING type. Raises: 42846."""
     source: Expression = Placeholder(document.type)
     if target.oid == oids.BYTEA:
@@ -128,4 +128,4 @@ def returned(scope: Scope, document: Expression, target: WrittenType, words: str
     conversion = coerce_to_target(scope, source, target.oid, target.typmod, ASSIGNMENT)
     if conversion is None:
         raise cannot_cast(scope, document.type, target.oid)
-    return JsonOutput(document, in_domains(scope.shared, conversion, target.domain), words, *target)
+    return JsonOutput(document, in_domains(scope.shared, conversion, target.domain), format_text, *target)

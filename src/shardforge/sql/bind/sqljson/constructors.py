@@ -14,7 +14,7 @@ from shardforge.sql.bind.expressions.coercion import category
 from shardforge.sql.bind.expressions.windows import bind_window_call
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.sqljson.clauses import DOCUMENTS, bind_member, returned, returning
-from shardforge.sql.bind.sqljson.namesakes import binds_unless_own
+from shardforge.sql.bind.sqljson.namesakes import binds_unless_shadowed
 from shardforge.sql.bind.tree import Expression, Param
 from shardforge.sql.bind.tree.sqljson import JsonConstructor, JsonTest
 from shardforge.sql.types import oids
@@ -52,7 +52,7 @@ def _bind_object(scope: Scope, node: Node) -> Expression:
     return _constructor(scope, node, args, is_object=True)
 
 
-@binds_unless_own("JsonArrayConstructor")
+@binds_unless_shadowed("JsonArrayConstructor")
 def _bind_array(scope: Scope, node: Node) -> Expression:
     args = [bind_member(scope, item["JsonValueExpr"]) for item in node.get("exprs", [])]
     return _constructor(scope, node, args, is_object=False)
@@ -61,11 +61,11 @@ def _bind_array(scope: Scope, node: Node) -> Expression:
 def _aggregate(scope: Scope, node: Node, stem: str, args: list[Expression]) -> Expression:
     """Bind as a call of the ordinary aggregate whose name encodes the node's options."""
     call, location = node["constructor"], node["constructor"].get("location", 0)
-    ending = stem + "_unique" * bool(node.get("unique")) + "_strict" * bool(node.get("absent_on_null"))
+    suffix = stem + "_unique" * bool(node.get("unique")) + "_strict" * bool(node.get("absent_on_null"))
     arguments = Arguments(args, [location] * len(args))
 
     def make(oid: int) -> Expression:
-        name = ("pg_catalog", f"{type_name(scope, oid)}_{ending}")
+        name = ("pg_catalog", f"{type_name(scope, oid)}_{suffix}")
         found = find_function(scope, name, arguments.types, arguments, location)
         if found.row.proname == "json_object_agg":  # under the old name, the aggregate reports PostgreSQL 15's errors
             found = replace(found, row=found.row._replace(proname="json_objectagg"))
@@ -79,7 +79,7 @@ def _bind_object_aggregate(scope: Scope, node: Node) -> Expression:
     return _aggregate(scope, node, "object_agg", _pair(scope, node["arg"]))
 
 
-@binds_unless_own("JsonArrayAgg")
+@binds_unless_shadowed("JsonArrayAgg")
 def _bind_array_aggregate(scope: Scope, node: Node) -> Expression:
     if _OF_QUERY in node and len(scope.namespace[0].columns) != 1:
         raise scope.shared.error("subquery must return only one column", "42601", node["constructor"]["location"])

@@ -22,7 +22,7 @@ from shardforge.sql.types.registry import type_by_oid
 
 _EITHER: Final = frozenset({True, False})
 _NO_MOMENT: Final = frozenset[bool]()
-_BY_SETTINGS: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.MONEY)
+_SETTING_DEPENDENT_TYPES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.MONEY)
 
 
 def is_mutable(node: Any) -> bool:
@@ -34,7 +34,7 @@ def is_mutable(node: Any) -> bool:
             return arg.type == oids.BYTEA
         case JsonQuery(variables=variables):
             as_texts = {one.arg.type for one in variables} - KINDS.keys()
-            return any(map(_has_mutable_text, as_texts)) or _searched(node)[0]
+            return any(map(_has_mutable_text, as_texts)) or _analyze_path(node)[0]
     return False
 
 
@@ -48,7 +48,7 @@ def check_indexable(expression: Expression) -> None:
         if not isinstance(node, JsonQuery):
             continue
         oid = element_of(node.type) or node.type
-        writes_moment = node.result.function == "JSON_VALUE" and _searched(node)[1]
+        writes_moment = node.result.function == "JSON_VALUE" and _analyze_path(node)[1]
         if node.result.domain or oid in KINDS or _has_mutable_text(oid) or writes_moment:
             raise QueryError(
                 f"an index on {node.result.function} whose result depends on settings or the catalog is not supported",
@@ -57,7 +57,7 @@ def check_indexable(expression: Expression) -> None:
             )
 
 
-def _searched(query: JsonQuery) -> tuple[bool, bool]:
+def _analyze_path(query: JsonQuery) -> tuple[bool, bool]:
     """Whether the query's path may use the time zone, and whether it may select a date or a time."""
     if not isinstance(query.path, Const):
         return True, True
@@ -68,7 +68,7 @@ def _searched(query: JsonQuery) -> tuple[bool, bool]:
 
 def _has_mutable_text(oid: int) -> bool:
     """Whether a type's text form can depend on settings or the catalog. That includes arrays, rows and ranges."""
-    return oid in _BY_SETTINGS or category(oid) in "ACEPR" or type_by_oid(oid).name.startswith("reg")
+    return oid in _SETTING_DEPENDENT_TYPES or category(oid) in "ACEPR" or type_by_oid(oid).name.startswith("reg")
 
 
 class _ZoneSearch:
@@ -94,14 +94,14 @@ class _ZoneSearch:
             found = self.zones(node.parts[0], current)
             for step in node.parts[1:]:
                 self.zones(step, found if step.kind == "?" else current)
-                found = self._after(step, found)
+                found = self._zones_after(step, found)
             return found
         operands = [self.zones(part, current) for part in node.parts]
         if node.kind in COMPARISONS and all(operands) and operands[0] | operands[1] == _EITHER:
             self.needs_zone = True
         return _NO_MOMENT
 
-    def _after(self, step: PathNode, before: frozenset[bool]) -> frozenset[bool]:
+    def _zones_after(self, step: PathNode, before: frozenset[bool]) -> frozenset[bool]:
         if step.kind != "method":
             return _NO_MOMENT if step.kind in ("key", ".*") else before
         assert isinstance(step.value, tuple), "a name and its arguments"

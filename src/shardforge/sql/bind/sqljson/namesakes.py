@@ -21,7 +21,7 @@ from shardforge.sql.types import oids
 _CLAUSES: Final = ("output", "passing", "on_empty", "on_error")
 
 
-def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
+def binds_unless_shadowed(kind: str) -> Callable[[Handler], Handler]:
     """Register the decorated handler for nodes of this kind, except those that call a user-defined function."""
 
     def register(handler: Handler) -> Handler:

@@ -11,7 +11,7 @@ from shardforge.sql.bind.expressions.coercion import category
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.sqljson.clauses import DOCUMENTS, bind_document, bind_variables, is_serialized, returning
-from shardforge.sql.bind.sqljson.namesakes import binds_unless_own
+from shardforge.sql.bind.sqljson.namesakes import binds_unless_shadowed
 from shardforge.sql.bind.tree import Const, Expression
 from shardforge.sql.bind.tree.sqljson import JsonBehavior, JsonQuery, JsonResult
 from shardforge.sql.bind.typenames import WrittenType
@@ -30,7 +30,7 @@ _WRAPPERS: Final = {"JSW_CONDITIONAL": "CONDITIONAL", "JSW_UNCONDITIONAL": "UNCO
 _CASTS: Final = (tree.IoCast, tree.Relabel, tree.ArrayCast, tree.DomainCast, tree.FieldChecks, tree.Collated)
 
 
-@binds_unless_own("JsonFuncExpr")
+@binds_unless_shadowed("JsonFuncExpr")
 def _bind_query(scope: Scope, node: Node) -> Expression:
     function = node["op"].removesuffix("_OP")
     document, path = bind_document(scope, node["context_item"]), bind_path(scope, node["pathspec"])
@@ -49,24 +49,24 @@ def bind_path(scope: Scope, node: Node) -> Expression:
     return path
 
 
-def bind_result(scope: Scope, node: Node, function: str, target: WrittenType, words: str) -> JsonResult:
-    """Bind the result clauses of a function or JSON_TABLE column. `words` is the text of its FORMAT clause."""
+def bind_result(scope: Scope, node: Node, function: str, target: WrittenType, format_text: str) -> JsonResult:
+    """Bind the result clauses of a function or JSON_TABLE column. `format_text` is the text of its FORMAT clause."""
     shared, location = scope.shared, node.get("location", 0)
-    if words and function == "JSON_VALUE":
+    if format_text and function == "JSON_VALUE":
         raise shared.error("cannot specify FORMAT JSON in RETURNING clause of JSON_VALUE()", "42601", location)
     wrapper, omits_quotes = _WRAPPERS.get(node["wrapper"], ""), node["quotes"] == "JS_QUOTES_OMIT"
     if wrapper and omits_quotes:
         message = "SQL/JSON QUOTES behavior must not be specified when WITH WRAPPER is used"
         raise shared.error(message, "42601", location)
-    if words and target.oid not in DOCUMENTS and not is_serialized(target.oid):
+    if format_text and target.oid not in DOCUMENTS and not is_serialized(target.oid):
         raise shared.error("cannot use JSON format with non-string output types", "0A000", location)
     on_empty = _behavior(scope, node, "on_empty", function, target)
     on_error = _behavior(scope, node, "on_error", function, target)
     checks = in_domains(shared, tree.Placeholder(target.oid, target.typmod), target.domain)
-    return JsonResult(function, wrapper, omits_quotes, on_empty, on_error, checks, words, *target)
+    return JsonResult(function, wrapper, omits_quotes, on_empty, on_error, checks, format_text, *target)
 
 
-def behavior_words(scope: Scope, node: Node, field: str, allowed: tuple[str, ...]) -> str:
+def behavior_keyword(scope: Scope, node: Node, field: str, allowed: tuple[str, ...]) -> str:
     """The node's ON EMPTY or ON ERROR behavior, by default the first of `allowed`. Raises: 42601."""
     if field not in node:
         return allowed[0]
@@ -80,24 +80,24 @@ def behavior_words(scope: Scope, node: Node, field: str, allowed: tuple[str, ...
 
 
 def _behavior(scope: Scope, node: Node, field: str, function: str, target: WrittenType) -> JsonBehavior:
-    words = behavior_words(scope, node, field, _BEHAVIORS[function])
-    if words != "DEFAULT":
-        return JsonBehavior(words, Const(_CONSTANTS.get(words), oids.JSONB), True, target.oid)
+    keyword = behavior_keyword(scope, node, field, _BEHAVIORS[function])
+    if keyword != "DEFAULT":
+        return JsonBehavior(keyword, Const(_CONSTANTS.get(keyword), oids.JSONB), True, target.oid)
     value, location = bind(scope, node[field]["expr"]), location_of(node[field]["expr"])
     _check_default(scope, value, location)
     if isinstance(value, tree.Collated) and value.collation != "default" and not target.domain:
         raise scope.shared.error("collation of DEFAULT expression conflicts with RETURNING clause", "42P21", location)
     is_item = value.type == oids.JSONB or (value.type == oids.BOOL and target.oid != oids.INT4)
     if (is_item or (isinstance(value, Const) and value.value is None)) and value.type != (target.domain or target.oid):
-        return JsonBehavior(words, value, True, target.oid)
+        return JsonBehavior(keyword, value, True, target.oid)
     context = ASSIGNMENT if category(target.oid) in ("S", "V") else EXPLICIT  # do not truncate overlong strings
-    made = coerce_to_target(scope, value, target.oid, target.typmod, context, location)
-    if made is None:
-        ends = f"{type_name(scope, value.type)} to {type_name(scope, target.oid)}"
-        raise scope.shared.error(f"cannot cast behavior expression of type {ends}", "42846", location)
-    if not isinstance(made, tree.DomainCast) or made.domain != target.domain:
-        made = in_domains(scope.shared, made, target.domain)
-    return JsonBehavior(words, made, False, target.oid)
+    coerced = coerce_to_target(scope, value, target.oid, target.typmod, context, location)
+    if coerced is None:
+        type_names = f"{type_name(scope, value.type)} to {type_name(scope, target.oid)}"
+        raise scope.shared.error(f"cannot cast behavior expression of type {type_names}", "42846", location)
+    if not isinstance(coerced, tree.DomainCast) or coerced.domain != target.domain:
+        coerced = in_domains(scope.shared, coerced, target.domain)
+    return JsonBehavior(keyword, coerced, False, target.oid)
 
 
 def _check_default(scope: Scope, value: Expression, location: int | None) -> None:

@@ -10,7 +10,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.sqljson.clauses import DOCUMENTS, bind_document, bind_variables, format_of, returned_type
-from shardforge.sql.bind.sqljson.queries import behavior_words, bind_path, bind_result
+from shardforge.sql.bind.sqljson.queries import behavior_keyword, bind_path, bind_result
 from shardforge.sql.bind.tree import Const, Expression
 from shardforge.sql.bind.tree.sqljson import JsonColumn, JsonRows, JsonTable
 from shardforge.sql.types import oids
@@ -20,7 +20,7 @@ from shardforge.sql.types.registry import is_row_type
 
 def bind_json_table(scope: Scope, node: Node) -> JsonTable:
     """A JsonTable node."""
-    raises = behavior_words(scope, node, "on_error", ("EMPTY ARRAY", "ERROR")) == "ERROR"
+    raises = behavior_keyword(scope, node, "on_error", ("EMPTY ARRAY", "ERROR")) == "ERROR"
     taken: set[str] = set()
     for name, location in _names(node):
         if name in taken:
@@ -70,8 +70,8 @@ def _column(scope: Scope, node: Node) -> JsonColumn:
     else:
         path = Const(parse_path(f"$.{json_string(name)}"), oids.JSONPATH)
     target = returned_type(scope, node["typeName"])
-    words = format_of(scope, node["format"], target.oid, is_input=False)
-    result = bind_result(scope, node, _function_of(node, target.oid), target, words)
+    format_text = format_of(scope, node["format"], target.oid, is_input=False)
+    result = bind_result(scope, node, _function_of(node, target.oid), target, format_text)
     return JsonColumn(name, path, result, target.oid, target.typmod)
 
 

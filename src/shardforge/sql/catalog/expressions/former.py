@@ -53,16 +53,16 @@ _IN_ARRAY: Final = re.compile(r"(?<!')('(?:\[[-\d:\[\]]+=)?)(\{[-\d{},NUL]*\})(?
 """Matches the bounds and the elements of an array constant of a reg type."""
 
 
-def stored_field(composite: int, place: int, type_oid: int, typmod: int) -> str:
+def stored_field(composite: int, position: int, type_oid: int, typmod: int) -> str:
     """The legacy spelling of a composite type's field."""
-    return f"pg_catalog.field_{composite}_{place}_{type_oid}_{typmod}"
+    return f"pg_catalog.field_{composite}_{position}_{type_oid}_{typmod}"
 
 
 def _has_oids(text: str) -> bool:
     return "pg_catalog." in text or "'::reg" in text
 
 
-def spelled_names(text: str) -> Iterator[Binding]:
+def embedded_bindings(text: str) -> Iterator[Binding]:
     """The bindings that correspond to the oids embedded in a text."""
     if not _has_oids(text):
         return
@@ -83,8 +83,8 @@ def renumbered_text(text: str, used: Callable[[int], int], mentioned: Callable[[
         return prefix + "_".join(str(used(int(oid))) for oid in oids.split("_"))
 
     def field(match: re.Match[str]) -> str:
-        composite, place, type_oid, typmod = map(int, match.groups())
-        return stored_field(used(composite), place, used(type_oid), typmod)
+        composite, position, type_oid, typmod = map(int, match.groups())
+        return stored_field(used(composite), position, used(type_oid), typmod)
 
     def elements(match: re.Match[str]) -> str:
         return match[1] + re.sub(r"\d+", lambda oid: str(mentioned(int(oid[0]))), match[2])
@@ -108,10 +108,10 @@ def visible_names(text: str, catalog: CatalogSnapshot, search_path: Sequence[str
             return match[0]
         labels = {label.order: label.name for label in enum.labels}
         if match[2]:
-            shown = format_array(parse_array(match[1], float), lambda value: labels[value])
+            literal = format_array(parse_array(match[1], float), lambda value: labels[value])
         else:
-            shown = labels[float(match[1])]
-        return f"{quote_literal(shown)}::{STORED_ENUM}{enum.id}"
+            literal = labels[float(match[1])]
+        return f"{quote_literal(literal)}::{STORED_ENUM}{enum.id}"
 
     def called(match: re.Match[str]) -> str:
         known = catalog.routines.get(int(match[1]))

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, CompositeType, Domain, Table, UserType, View
 from shardforge.sql.catalog.expressions.contexts import texts_of
 from shardforge.sql.catalog.expressions.form import PART, unpacked
-from shardforge.sql.catalog.expressions.former import spelled_names
+from shardforge.sql.catalog.expressions.former import embedded_bindings
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.types import oids
@@ -37,7 +37,7 @@ class _Used(NamedTuple):
 def _used(text: str) -> _Used:
     stored = unpacked(text)
     relations, routines, operators, objects, types, constants = (set[int]() for _ in _Used._fields)
-    for name in spelled_names(text) if stored is None else stored.bindings.names:
+    for name in embedded_bindings(text) if stored is None else stored.bindings.names:
         constant = name.types[0] if name.sort is Sort.CONSTANT else 0
         types |= type_below(constant)
         if constant and name.value == PART:
@@ -115,7 +115,7 @@ def types_of_domain(domain: Domain) -> set[int]:
     return (
         type_below(domain.type_oid)
         | type_below(domain.parent)
-        | _collation_below(domain.collation)
+        | _collation_dependency(domain.collation)
         | set().union(*map(types_named, texts))
     )
 
@@ -128,9 +128,9 @@ def types_below(found: UserType) -> set[int]:
     return set().union(*(type_below(column.type_oid) | type_below(column.domain) for column in columns))
 
 
-def _collation_below(kept: str) -> set[int]:
+def _collation_dependency(collation: str) -> set[int]:
     """The oid of a user-defined collation, as a set. Empty for a built-in one."""
-    return {own_oid(kept)} - {0}
+    return {own_oid(collation)} - {0}
 
 
 def types_of(relation: Table | View) -> set[int]:
@@ -144,7 +144,7 @@ def types_of(relation: Table | View) -> set[int]:
         collations |= {part.collation for part in parts}
     found = set(relation.depends_on_types if isinstance(relation, View) else ())
     return found.union(
-        *map(type_below, oids), *map(_collation_below, collations), *map(types_named, texts_of(relation))
+        *map(type_below, oids), *map(_collation_dependency, collations), *map(types_named, texts_of(relation))
     )
 
 

@@ -28,7 +28,7 @@ class NetworkKeys:
     """Whether the keys sort as the values do."""
 
     def __init__(self, *, is_placed: bool) -> None:
-        self._is_placed = is_placed
+        self._shares_bucket = is_placed
 
     @staticmethod
     def key(value: bytes) -> bytes:
@@ -44,7 +44,7 @@ class NetworkKeys:
         """Estimate the number of stretches, for the planner: (those in one bucket, those that may span all buckets)."""
         inside = int(relation in ("within", "strictly within", "overlaps"))
         masks = 0 if relation in ("within", "strictly within") else _MASKS
-        return (masks, inside) if self._is_placed else (0, masks + inside)
+        return (masks, inside) if self._shares_bucket else (0, masks + inside)
 
     @staticmethod
     def is_narrow(relation: Relation) -> bool:
@@ -68,4 +68,4 @@ class NetworkKeys:
             wider = network._replace(length=length)
             value = wider._replace(address=network.address & ~wider.host_mask).packed()
             group = self.group(value)
-            yield Stretch(group, prefix_end(group), value if self._is_placed else None)
+            yield Stretch(group, prefix_end(group), value if self._shares_bucket else None)

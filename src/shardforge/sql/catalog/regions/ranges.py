@@ -49,7 +49,7 @@ class _Scale(NamedTuple):
     """Minus infinity, if the type has it."""
 
 
-def _whole(first: int, last: int, least: int | None = None) -> _Scale:
+def _integer_scale(first: int, last: int, least: int | None = None) -> _Scale:
     widths = tuple([8**power for power in range(first, last + 1)])
     return _Scale(widths, lambda lower, upper: upper - lower, lambda value, width: max(value - width, -(2**63)), least)
 
@@ -65,12 +65,12 @@ def _numeric_width(lower: Decimal, upper: Decimal) -> Decimal:
 _FRACTIONS: Final = tuple([8.0**power for power in range(-5, 15)])
 _FLOATS: Final = _Scale(_FRACTIONS, _float_width, lambda value, width: value - width * _ROUNDED_UP, -math.inf)
 _SCALES: Final = {
-    "int2": _whole(0, 5),
-    "int4": _whole(0, 10),
-    "int8": _whole(0, 20),
-    "date": _whole(0, 5, DATE_MINUS_INFINITY),
-    "time": _whole(5, 12),
-    "timestamp": _whole(5, 17, TIMESTAMP_MINUS_INFINITY),
+    "int2": _integer_scale(0, 5),
+    "int4": _integer_scale(0, 10),
+    "int8": _integer_scale(0, 20),
+    "date": _integer_scale(0, 5, DATE_MINUS_INFINITY),
+    "time": _integer_scale(5, 12),
+    "timestamp": _integer_scale(5, 17, TIMESTAMP_MINUS_INFINITY),
     "float4": _FLOATS,
     "float8": _FLOATS,
     "numeric": _Scale(tuple(map(Decimal, _FRACTIONS)), _numeric_width, _DOWN.subtract, Decimal("-Infinity")),
@@ -123,8 +123,8 @@ class RangeKeys:
         """The key that a grouped column stores for a value."""
         if self._encode_all is None:
             return self._class_of(value) + self._bytes(value)
-        whole = _whole_of(value)
-        return self._class_of(whole) + self._bytes(whole) + self._encode_all((value,))
+        span = _spanning_range(value)
+        return self._class_of(span) + self._bytes(span) + self._encode_all((value,))
 
     @staticmethod
     def group(key: bytes) -> bytes:
@@ -154,36 +154,36 @@ class RangeKeys:
         The operand is a range, a multirange or an element.
         """
         if relation == "has element":
-            yield from self._reached(_Reach(None, operand, operand))
+            yield from self._stretches_for(_Reach(None, operand, operand))
             return
-        whole = operand if isinstance(operand, Range) else _whole_of(operand)
+        span = operand if isinstance(operand, Range) else _spanning_range(operand)
         if relation == "within":
             yield from _in_class(self._classes[-1], _FIRST, prefix_end(self._bytes(EMPTY)))
-        if not whole.flags & EMPTY_FLAG:
-            apart = relation in ("overlaps", "within") and not isinstance(operand, Range)
-            for part in each(operand) if apart else (whole,):
-                yield from self._reached(_reach(relation, part.lower, part.upper))
+        if not span.flags & EMPTY_FLAG:
+            per_range = relation in ("overlaps", "within") and not isinstance(operand, Range)
+            for part in each(operand) if per_range else (span,):
+                yield from self._stretches_for(_reach(relation, part.lower, part.upper))
         elif relation == "contains":
             yield from self.between(None, None)
 
-    def _reached(self, reach: _Reach) -> Iterator[Stretch]:
+    def _stretches_for(self, reach: _Reach) -> Iterator[Stretch]:
         starts_from, starts_until, ends_from = reach
-        start = prefix_end(self._bytes(EMPTY)) if starts_from is None else self._least_with(starts_from, starts_from)
+        start = prefix_end(self._bytes(EMPTY)) if starts_from is None else self._lowest_key(starts_from, starts_from)
         end = _LAST if starts_until is None else prefix_end(self._bytes(Range(UPPER_INF, starts_until, None)))
         scale = self._scale
         for head, width in zip(self._classes, self._widths, strict=False):
             earliest = None if ends_from is None or scale is None else scale.before(ends_from, width)
-            yield from _in_class(head, start if earliest is None else self._least_with(earliest, earliest), end)
+            yield from _in_class(head, start if earliest is None else self._lowest_key(earliest, earliest), end)
         if ends_from is not None:
             # Ranges with equal lower bounds sort by upper bound. Many ranges may start at minus infinity or be
             # unbounded below, so skip those of them that end too early.
-            start = self._least_with(None, ends_from)
+            start = self._lowest_key(None, ends_from)
             if scale is not None and scale.least is not None:
-                yield from _in_class(self._classes[-1], start, min(end, self._least_with(scale.least, scale.least)))
-                start = self._least_with(scale.least, ends_from)
+                yield from _in_class(self._classes[-1], start, min(end, self._lowest_key(scale.least, scale.least)))
+                start = self._lowest_key(scale.least, ends_from)
         yield from _in_class(self._classes[-1], start, end)
 
-    def _least_with(self, lower: Any, upper: Any) -> bytes:
+    def _lowest_key(self, lower: Any, upper: Any) -> bytes:
         """The lowest key that a range with these bounds can have."""
         return self._bytes(Range(LOWER_INF if lower is None else LOWER_INC, lower, upper))
 
@@ -196,7 +196,7 @@ class RangeKeys:
         return self._classes[bisect_left(self._widths, self._scale.width(value.lower, value.upper))]
 
 
-def _whole_of(multirange: Any) -> Range:
+def _spanning_range(multirange: Any) -> Range:
     return spanning(multirange[0], multirange[-1]) if multirange else EMPTY
 
 

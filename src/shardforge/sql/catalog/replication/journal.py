@@ -34,9 +34,9 @@ from shardforge.scheduler import sliced
 
 PIECE_BYTES: Final = 1000
 """Entries are split into pieces of this size, because keys must stay short and a row can be megabytes long."""
-_PLACE: Final = struct.Struct(">QQI?")
+_PIECE_HEADER: Final = struct.Struct(">QQI?")
 _PREFIX_BYTES: Final = len(journal_prefix(0, 0))
-_PIECE_AT: Final = _PREFIX_BYTES + _PLACE.size
+_PIECE_OFFSET: Final = _PREFIX_BYTES + _PIECE_HEADER.size
 
 
 class Part(IntEnum):
@@ -139,7 +139,7 @@ def is_piece(database: int, key: bytes) -> bool:
 
 def writer_of(key: bytes) -> int:
     """The id of the transaction that wrote a piece."""
-    return int(_PLACE.unpack_from(key, _PREFIX_BYTES)[0])
+    return int(_PIECE_HEADER.unpack_from(key, _PREFIX_BYTES)[0])
 
 
 def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> Iterator[bytes]:
@@ -149,7 +149,7 @@ def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> 
         data = msgspec.msgpack.encode(entry)
         for at in range(0, len(data), PIECE_BYTES):
             end = at + PIECE_BYTES
-            yield prefix + _PLACE.pack(txn, batch, number, end >= len(data)) + data[at:end]
+            yield prefix + _PIECE_HEADER.pack(txn, batch, number, end >= len(data)) + data[at:end]
             number += 1
 
 
@@ -163,8 +163,8 @@ class EntryReader:
         """Consume the next keys, and return the entries that they complete."""
         entries: list[Entry] = []
         for key in keys:
-            self._pieces.append(key[_PIECE_AT:])
-            if key[_PIECE_AT - 1]:
+            self._pieces.append(key[_PIECE_OFFSET:])
+            if key[_PIECE_OFFSET - 1]:
                 entries.append(_decode(sliced.joined(self._pieces)))
                 self._pieces = []
         return entries

@@ -22,7 +22,7 @@ from shardforge.txn.coordinator import Coordinator
 
 NO_SOURCE: Final = "no stream from the source: "
 """The prefix of connection errors. Such an error is cleared when the stream is re-established."""
-_HEARD_US: Final = 3_000_000
+_IDLE_CURRENT_US: Final = 3_000_000
 """An idle stream counts as current for this long after a message. The worker requests a keepalive each second."""
 
 
@@ -71,7 +71,7 @@ class Receiving(msgspec.Struct):
         """
         if not self.applied_us:
             return None
-        return 0 if self.at_rest and now_us - self.received_us < _HEARD_US else max(now_us - self.applied_us, 0)
+        return 0 if self.at_rest and now_us - self.received_us < _IDLE_CURRENT_US else max(now_us - self.applied_us, 0)
 
 
 @dataclass(slots=True)

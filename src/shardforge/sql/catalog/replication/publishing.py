@@ -54,11 +54,11 @@ def is_publishable(found: object) -> bool:
 
 def sent_columns(table: Table, listed: PublishedTable | None = None) -> list[Column]:
     """The columns whose values are sent."""
-    wanted = () if listed is None else listed.columns
+    column_list = () if listed is None else listed.columns
     return [
         column
         for column in table.columns
-        if not (column.dropped or column.hidden or column.generated) and (not wanted or column.id in wanted)
+        if not (column.dropped or column.hidden or column.generated) and (not column_list or column.id in column_list)
     ]
 
 
@@ -91,15 +91,15 @@ class Coverage:
         if not is_publishable(table):
             return None
         publication, listed, schemas = self._publication, self._listed, self._schemas
-        named = [
+        included = [
             one
             for one in lineage(catalog, table)
             if publication.all_tables or one.id in listed or one.schema_id in schemas
         ]
-        if not named:
+        if not included:
             return None
-        shown = named[-1] if publication.via_root else table
-        return Published(publication, shown, None if shown.schema_id in schemas else listed.get(shown.id))
+        sent_as = included[-1] if publication.via_root else table
+        return Published(publication, sent_as, None if sent_as.schema_id in schemas else listed.get(sent_as.id))
 
     def candidates(self, catalog: CatalogSnapshot) -> set[int]:
         """The oids of a superset of the relations that the publication includes."""
@@ -111,11 +111,11 @@ class Coverage:
 
 def with_partitions(catalog: CatalogSnapshot, oids: Iterable[int]) -> set[int]:
     """These oids, and those of the partitions of their tables at every level."""
-    found, waiting = set[int](), list(oids)
-    while waiting:
-        oid = waiting.pop()
+    found, pending = set[int](), list(oids)
+    while pending:
+        oid = pending.pop()
         if oid not in found and (table := catalog.table_by_id(oid)) is not None:
-            waiting += table.partitions
+            pending += table.partitions
         found.add(oid)
     return found
 
@@ -148,14 +148,14 @@ def refusals(catalog: CatalogSnapshot, table: Table) -> dict[str, Refusal]:
     return found
 
 
-def _refusal(table: Table, one: Published, action: str) -> Refusal | None:
+def _refusal(table: Table, entry: Published, action: str) -> Refusal | None:
     identity, full = identity_names(table), table.replica_identity == "f"
     what = f'cannot {"update" if action == "update" else "delete from"} table "{table.name}"'
-    if one.listed is not None:
-        if not _names(one.shown, one.listed.condition_columns) <= identity:
+    if entry.listed is not None:
+        if not _names(entry.shown, entry.listed.condition_columns) <= identity:
             detail = "Column used in the publication WHERE expression is not part of the replica identity."
             return Refusal(what, "42P10", detail)
-        if one.listed.columns and (full or not identity <= _names(one.shown, one.listed.columns)):
+        if entry.listed.columns and (full or not identity <= _names(entry.shown, entry.listed.columns)):
             return Refusal(what, "42P10", "Column list used by the publication does not cover the replica identity.")
     if identity or full:
         return None

@@ -71,19 +71,19 @@ def advanced(slot: Slot, position: Timestamp) -> Slot:
 class Positions:
     """The row counter of one stream, starting at its slot's `kept` timestamp."""
 
-    def __init__(self, slot: Slot, asked: int = 0) -> None:
-        """`asked` is the position at which the consumer resumes."""
-        self._asked = asked
+    def __init__(self, slot: Slot, resume_position: int = 0) -> None:
+        """`resume_position` is the position at which the consumer resumes."""
+        self._asked = resume_position
         self._last = _numbering(slot)
         self._next = self._last.next_row
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
         """For each unconfirmed transaction, the last timestamp before it and the counter at that point."""
         self._overlong: OrderedDict[int, int] = OrderedDict()
         """Maps position + size back to position, for recent rows where that sum reaches their commit (see
-        `meant_by`).
+        `resolve_confirmation`).
         """
 
-    def meant_by(self, confirmed: int) -> int:
+    def resolve_confirmation(self, confirmed: int) -> int:
         """The position that a consumer's confirmation really refers to.
 
         Some consumers confirm a row's position plus its size, or one more than that. This must not confirm the row's

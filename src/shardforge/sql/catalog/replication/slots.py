@@ -18,7 +18,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.timeline.horizon import ProtectedTimestamp
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.feeds.protected_timestamps import OF_SLOT, lock_protected, write_protected
+from shardforge.txn.feeds.protected_timestamps import SLOT_PREFIX, lock_protected, write_protected
 from shardforge.txn.internal import transact
 
 PREFIX: Final = meta_key("slot")
@@ -119,7 +119,7 @@ async def change_slot(coordinator: Coordinator, name: str, decide: Decision) -> 
         else:
             transaction.put(key, msgspec.msgpack.encode(slot))
         protected = None if slot is None or slot.lost else ProtectedTimestamp(slot.kept, INFINITY, versions=True)
-        await write_protected(transaction, OF_SLOT + name, protected)
+        await write_protected(transaction, SLOT_PREFIX + name, protected)
         return slot
 
     return await transact(coordinator, write)

@@ -35,12 +35,12 @@ from shardforge.sql.catalog.sharing.semantics import letters_of, storable_revisi
 from shardforge.sql.catalog.stored_rows import put_locked, stored_rows, write_changes
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
-from shardforge.txn.numbers.history import begin_numbers
+from shardforge.txn.numbers.history import create_counter
 from shardforge.versions import NEWEST
 
 log = logging.getLogger("shardforge.catalog")
 
-_OPEN: Final = (Grant(0, "c", SUPERUSER), Grant(SUPERUSER, "CTc", SUPERUSER))
+_TEMPLATE_ACL: Final = (Grant(0, "c", SUPERUSER), Grant(SUPERUSER, "CTc", SUPERUSER))
 TEMPLATES: Final = (
     Database(
         TEMPLATE1,
@@ -48,7 +48,7 @@ TEMPLATES: Final = (
         comment="default template for new databases",
         ctype=DEFAULT_CTYPE,
         template=True,
-        acl=_OPEN,
+        acl=_TEMPLATE_ACL,
     ),
     Database(
         TEMPLATE0,
@@ -57,7 +57,7 @@ TEMPLATES: Final = (
         ctype=DEFAULT_CTYPE,
         template=True,
         closed=True,
-        acl=_OPEN,
+        acl=_TEMPLATE_ACL,
     ),
 )
 """The template databases. CREATE DATABASE copies template1 by default."""
@@ -76,7 +76,7 @@ async def prepare(coordinator: Coordinator, locale: str) -> None:
         await put_locked(transaction, rows)
         if counter is None:
             transaction.put(codec.OID_COUNTER, codec.encode(FIRST_USER_OID + 1))
-            await begin_numbers(transaction)
+            await create_counter(transaction)
         return old
 
     old = await transact(coordinator, write) if any(await _missing(coordinator, locale)) else []
@@ -138,10 +138,10 @@ def _with_schemas(databases: Iterable[Database], locale: str) -> list[Change]:
 
 def _with_revision(change: Change, revision: int) -> Change:
     """Set a new database's revision and letter classification, if the cluster version can store them."""
-    made = change.descriptor
-    if not (revision and isinstance(made, Database)):
+    database = change.descriptor
+    if not (revision and isinstance(database, Database)):
         return change
-    return change._replace(descriptor=replace(made, revision=revision, letters=letters_of(made.ctype)))
+    return change._replace(descriptor=replace(database, revision=revision, letters=letters_of(database.ctype)))
 
 
 def _public_schema(database_id: int) -> Change:

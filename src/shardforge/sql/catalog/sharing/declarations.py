@@ -61,17 +61,17 @@ def _is_not_copied(declared: Declared) -> bool:
     return not declared.copied
 
 
-def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]]) -> Any:
+def _with_defaults(value: Any, matches: Sought, used: list[tuple[Declared, str]]) -> Any:
     """Reset the matching fields to their defaults. Appends (annotation, name) to `used` for each one that changes."""
     if isinstance(value, tuple):
-        return tuple(_with_defaults(item, sought, used) for item in value)
+        return tuple(_with_defaults(item, matches, used) for item in value)
     if isinstance(value, dict):
-        return {key: _with_defaults(item, sought, used) for key, item in value.items()}
+        return {key: _with_defaults(item, matches, used) for key, item in value.items()}
     changed = {}
-    for field in _fields_towards(value.__class__, sought):
+    for field in _fields_towards(value.__class__, matches):
         old, declared = getattr(value, field.name), declaration_of(field)
-        if declared is None or not sought(declared):
-            changed[field.name] = _with_defaults(old, sought, used)
+        if declared is None or not matches(declared):
+            changed[field.name] = _with_defaults(old, matches, used)
         elif old != (default := field.default if field.default_factory is NODEFAULT else field.default_factory()):
             changed[field.name] = default
             used.append((declared, f'the {type(value).__name__.lower()} property "{field.name}"'))
@@ -79,13 +79,13 @@ def _with_defaults(value: Any, sought: Sought, used: list[tuple[Declared, str]])
 
 
 @cache
-def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
+def _fields_towards(kind: Any, matches: Sought) -> list[FieldInfo]:
     """The fields of a type that match, or that contain a nested field that matches."""
 
     def leads_there(part: Any) -> bool:
         if isinstance(part, Declared):
-            return sought(part)
-        return bool(_fields_towards(part, sought)) or any(map(leads_there, _parts(part)))
+            return matches(part)
+        return bool(_fields_towards(part, matches)) or any(map(leads_there, _parts(part)))
 
     is_struct = isinstance(kind, type) and issubclass(kind, Struct)
     return [field for field in fields(kind) if leads_there(field.type)] if is_struct else []

@@ -50,7 +50,7 @@ class PastCatalogs:
             return await self._read_whole(database, timestamp)
         found = (
             await self._replayed(oid, position, timestamp)
-            or await self._taken_back(oid, position, timestamp)
+            or await self._rolled_back(oid, position, timestamp)
             or await self._read_whole(database, timestamp)
         )
         self._kept.pop((oid, position), None)
@@ -64,9 +64,9 @@ class PastCatalogs:
         first = max((known for oid, known in self._kept if oid == database and known <= position), default=0)
         if not first or position - first > journal.SLOTS:
             return None
-        found, wanted = self._kept[database, first], range(first + 1, position + 1)
-        rows = await values_at(self._store.coordinator, [journal.slot_key(one) for one in wanted], timestamp)
-        for one, row in zip(wanted, rows, strict=True):
+        found, positions = self._kept[database, first], range(first + 1, position + 1)
+        rows = await values_at(self._store.coordinator, [journal.slot_key(one) for one in positions], timestamp)
+        for one, row in zip(positions, rows, strict=True):
             revision = await run_preemptible(journal.entry_in, row, one)
             if revision is None:
                 return None
@@ -74,25 +74,25 @@ class PastCatalogs:
                 found = await run_preemptible(found.advanced, revision.changes)
         return found
 
-    async def _taken_back(self, database: int, position: int, timestamp: Timestamp) -> CatalogSnapshot | None:
+    async def _rolled_back(self, database: int, position: int, timestamp: Timestamp) -> CatalogSnapshot | None:
         """Roll the current catalog back to `position`. Returns None if the log no longer has all later entries."""
         store = self._store
         await store.reach(position)
-        now, removals = store.snapshot_of(database), dict[Change, None]()
-        if now is None:
+        current, removals = store.snapshot_of(database), dict[Change, None]()
+        if current is None:
             return None
         for later in range(position + 1, store.defined + 1):
             entry = await journal.read(store.coordinator, later)
             if entry is None:
                 return None
-            own = (change for change in each(entry[0].changes) if change.database_id in (0, database))
-            removals.update((change._replace(descriptor=None), None) for change in own)
+            relevant = (change for change in each(entry[0].changes) if change.database_id in (0, database))
+            removals.update((change._replace(descriptor=None), None) for change in relevant)
         if not removals:
-            return now
+            return current
         keys = [codec.descriptor_key(one.kind, one.database_id, one.id) for one in each(removals)]
         rows = [row for row in await values_at(store.coordinator, keys, timestamp) if row is not None]
         former = [Change(KIND_OF[type(one)], place, one.id, one) for place, one in map(codec.decode_row, each(rows))]
-        return now.advanced([*removals, *former])  # removals first, because objects may have swapped names
+        return current.advanced([*removals, *former])  # removals first, because objects may have swapped names
 
     async def _read_whole(self, database: CatalogSnapshot, timestamp: Timestamp) -> CatalogSnapshot:
         transaction = self._store.coordinator.begin_past(timestamp)
@@ -101,8 +101,8 @@ class PastCatalogs:
                 rows = [row async for chunk in chunks for _, row in chunk]
         finally:
             await transaction.rollback()
-        described = [(KIND_OF[type(one)], place, one) for place, one in map(codec.decode_row, each(rows))]
-        found = snapshots_of(described, database.virtual_by_version).get(database.database.id)
+        descriptors = [(KIND_OF[type(one)], database_id, one) for database_id, one in map(codec.decode_row, each(rows))]
+        found = snapshots_of(descriptors, database.virtual_by_version).get(database.database.id)
         if found is None:
             raise QueryError(f'database "{database.database.name}" did not exist at that time', "3D000")
         return found

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 PUBLISHED: Final = Method("catalog.published", int, NOTHING, seconds=CALL_SECONDS)
 """Asks a process to install the log up to a position."""
-_APART_SECONDS: Final = 0.2
+_ANNOUNCE_INTERVAL_SECONDS: Final = 0.2
 """The interval between background announcements. Each one makes every process replan its statements."""
 
 
@@ -106,7 +106,7 @@ class Publisher:
     ) -> Revision | None:
         if not changes and not statistics:
             return None
-        unseen = self._catalog.filled_for(changes)
+        unseen = self._catalog.take_unseen(changes)
         revision = await journal.append(transaction, Revision(0, changes, statistics, analyzed, unseen))
         await self._catalog.reach(revision.position - 1)  # so that `committed` can install this entry without waiting
         return revision
@@ -132,16 +132,16 @@ class Publisher:
         if awaited:
             return self._peers.tasks.spawn(self._peers.tell(PUBLISHED, revision.position))
         if not self._unannounced:
-            _ = self._peers.tasks.spawn(self._announce_at_leisure())
+            _ = self._peers.tasks.spawn(self._announce_in_background())
         self._unannounced = self._catalog.position
         return None
 
-    async def _announce_at_leisure(self) -> None:
+    async def _announce_in_background(self) -> None:
         announced = 0
         while announced < self._unannounced:
             announced = self._unannounced
             await self._peers.tell(PUBLISHED, announced)
-            await self._peers.clock.sleep(_APART_SECONDS)
+            await self._peers.clock.sleep(_ANNOUNCE_INTERVAL_SECONDS)
         self._unannounced = 0
 
 

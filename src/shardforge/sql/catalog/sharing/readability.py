@@ -39,10 +39,10 @@ def committed(before: Table | None, table: Table, timestamp: int, unseen: Collec
     """
     if before is not None:
         return _with_times(table, before.readable_from, timestamp)
-    ahead = storage_number(table) in unseen or any(index.id in unseen for index in table.indexes)
-    return _with_times(table, {}, timestamp if ahead else ALWAYS)
+    has_unseen_data = storage_number(table) in unseen or any(index.id in unseen for index in table.indexes)
+    return _with_times(table, {}, timestamp if has_unseen_data else ALWAYS)
 
 
-def _with_times(table: Table, known: dict[int, int], otherwise: int) -> Table:
-    times = {number: known.get(number, otherwise) for number in _parts(table)}
+def _with_times(table: Table, known: dict[int, int], default: int) -> Table:
+    times = {number: known.get(number, default) for number in _parts(table)}
     return table if times == table.readable_from else replace(table, readable_from=times)

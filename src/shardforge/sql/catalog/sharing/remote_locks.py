@@ -172,15 +172,15 @@ class RemoteLocks:
             return
         began_us, outlasts = request.holder.began_us, request.step is Step.OUTLAST
         waiter = Waiter(owner, request.table, request.mode, began_us, request.ticket, outlasts=outlasts)
-        waiter.on_advance = partial(self._report, incarnation, request.holder, waiter, None)
-        waiter.future.add_done_callback(partial(self._ended, incarnation, request.holder, waiter))
+        waiter.on_advance = partial(self._send_verdict, incarnation, request.holder, waiter, None)
+        waiter.future.add_done_callback(partial(self._on_wait_done, incarnation, request.holder, waiter))
         self._locks.enqueue(waiter)
 
-    def _ended(self, incarnation: int, holder: Holder, waiter: Waiter, future: asyncio.Future[None]) -> None:
+    def _on_wait_done(self, incarnation: int, holder: Holder, waiter: Waiter, future: asyncio.Future[None]) -> None:
         if isinstance(error := future.exception(), DatabaseError):
-            self._report(incarnation, holder, waiter, (error.detail, error.hint))
+            self._send_verdict(incarnation, holder, waiter, (error.detail, error.hint))
 
-    def _report(self, incarnation: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
+    def _send_verdict(self, incarnation: int, holder: Holder, waiter: Waiter, deadlock: tuple[str, str] | None) -> None:
         assert waiter.ticket is not None, "each request of another process has one"
         verdict, peers = Verdict(holder.serial, waiter.ticket, deadlock), self._peers
         _ = peers.tasks.spawn(peers.persist(lambda: peers.membership.calls.everywhere(VERDICT, verdict, [incarnation])))
@@ -191,17 +191,17 @@ class RemoteLocks:
         if sender.standing.number < standing.number:
             sender.standing = standing
         for serial in list(filter(sender.has_ended, sender.notes)):
-            self._reduce(sender.notes.pop(serial), {})
+            self._release_except(sender.notes.pop(serial), {})
         for holder, held in standing.held:
             if (note := sender.note_for(holder, standing.number)) is not None:
                 note.number = standing.number
-                self._reduce(note, held)
+                self._release_except(note, held)
 
-    def _reduce(self, note: _Note, held: dict[int, int]) -> None:
+    def _release_except(self, note: _Note, held: dict[int, int]) -> None:
         if note.owner.waiting_for is not None:
             self._locks.dequeue(note.owner.waiting_for)
         self._locks.release_since(note.owner, held)
 
     def _drop_all(self, incarnation: int) -> None:
         for note in self._senders.pop(incarnation, _Sender()).notes.values():
-            self._reduce(note, {})
+            self._release_except(note, {})

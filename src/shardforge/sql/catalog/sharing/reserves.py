@@ -3,7 +3,7 @@
 A reservation advances the sequence's stored position in the meta shard, in a separate small transaction that is never
 rolled back. After a crash, the next process to hand out values starts after the last reserved one, so values may be
 skipped but none is issued twice. The first reservation has 32 values, the same number that PostgreSQL logs ahead. Later
-ones double in size up to `MOST_AHEAD`. `sequence_service` keeps one `Reserve` per sequence.
+ones double in size up to `RESERVATION_MAX`. `sequence_service` keeps one `Reserve` per sequence.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, W
 from shardforge.txn.internal import transact
 
 CACHE_AHEAD: Final = 32
-MOST_AHEAD: Final = 4096
+RESERVATION_MAX: Final = 4096
 
 
-def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> tuple[int, int]:
-    """The (first value, count) of the next reservation of at most `wanted` values, cycling at the bounds.
+def reach(sequence: Sequence, position: codec.Position | None, requested: int) -> tuple[int, int]:
+    """The (first value, count) of the next reservation of at most `requested` values, cycling at the bounds.
 
     Raises: 2200H if the sequence is exhausted and does not cycle.
     """
@@ -35,20 +35,20 @@ def reach(sequence: Sequence, position: codec.Position | None, wanted: int) -> t
         first = position.last + sequence.increment
         if not sequence.minimum <= first <= sequence.maximum:
             if not sequence.cycle:
-                raise _used_up(sequence)
+                raise _exhausted_error(sequence)
             first = sequence.minimum if sequence.increment > 0 else sequence.maximum
     if sequence.increment > 0:
-        room = (sequence.maximum - first) // sequence.increment + 1
+        available = (sequence.maximum - first) // sequence.increment + 1
     else:
-        room = (first - sequence.minimum) // -sequence.increment + 1
-    return first, min(wanted, room)
+        available = (first - sequence.minimum) // -sequence.increment + 1
+    return first, min(requested, available)
 
 
-def _unused(sequence: Sequence) -> codec.Position:
+def _initial_position(sequence: Sequence) -> codec.Position:
     return codec.Position(sequence.start, called=False)
 
 
-def _used_up(sequence: Sequence) -> QueryError:
+def _exhausted_error(sequence: Sequence) -> QueryError:
     which, bound = ("maximum", sequence.maximum) if sequence.increment > 0 else ("minimum", sequence.minimum)
     return QueryError(f'nextval: reached {which} value of sequence "{sequence.name}" ({bound})', "2200H")
 
@@ -89,26 +89,26 @@ class Reserve:
 
         It is None before the first reservation and after `set`. `give_back` then does nothing.
         """
-        self._ahead = CACHE_AHEAD
+        self._batch_size = CACHE_AHEAD
         self._origin: tuple[int, codec.Position] | None = None
         """The first value of the current gapless run of reservations, and the position before it."""
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """Allocate up to `wanted` values, and return (first value, count). Raises: 2200H."""
         if not self.count:
-            await self._reserve(sequence, max(wanted, sequence.cache, self._ahead))
-            self._ahead = min(2 * max(wanted, self._ahead), MOST_AHEAD)
+            await self._reserve(sequence, max(wanted, sequence.cache, self._batch_size))
+            self._batch_size = min(2 * max(wanted, self._batch_size), RESERVATION_MAX)
         first, count = self.next, min(self.count, wanted)
         self.next += count * sequence.increment
         self.count -= count
         return first, count
 
     async def _reserve(self, sequence: Sequence, wanted: int) -> None:
-        first, count, before = 0, 0, _unused(sequence)
+        first, count, before = 0, 0, _initial_position(sequence)
 
         def advance(position: codec.Position | None) -> codec.Position:
             nonlocal first, count, before
-            before = _unused(sequence) if position is None else position
+            before = _initial_position(sequence) if position is None else position
             first, count = reach(sequence, position, wanted)
             return codec.Position(first + (count - 1) * sequence.increment, called=True)
 
@@ -125,7 +125,7 @@ class Reserve:
     async def set(self, sequence: Sequence, position: codec.Position) -> None:
         """Restart the sequence from a position."""
         self._origin = None
-        self.count, self._end, self._ahead = 0, None, CACHE_AHEAD
+        self.count, self._end, self._batch_size = 0, None, CACHE_AHEAD
         await update_position(self._coordinator, sequence.storage_id, lambda _: position)
 
     async def position(self, sequence: Sequence) -> codec.Position:
@@ -135,4 +135,4 @@ class Reserve:
                 return self._origin[1]
             return codec.Position(self.next - sequence.increment, called=True)
         data = await self._coordinator.read_latest(codec.sequence_key(sequence.storage_id))
-        return _unused(sequence) if data is None else codec.decode_position(data)
+        return _initial_position(sequence) if data is None else codec.decode_position(data)

@@ -56,13 +56,13 @@ class RowNumbers:
         if block is None:
             return None
         if near is not None:
-            self._skip(block, near)
+            self._skip_to_written_shard(block, near)
         if block.next == block.end:
             return None
         block.next += 1
         return block.next - 1
 
-    def _skip(self, block: _Block, transaction: Transaction) -> None:
+    def _skip_to_written_shard(self, block: _Block, transaction: Transaction) -> None:
         written = transaction.writes.values
         if len(written) > NEAR_ROWS_MAX or transaction.streamed is not None:
             return
@@ -85,20 +85,20 @@ class RowNumbers:
         async with block.reserving:
             if block.next == block.end:
                 size = block.size
-                block.next = await self.rowid_block(storage_id, size)
+                block.next = await self.reserve_rowids(storage_id, size)
                 block.end = block.next + size
 
     def forget_rowids(self, storage_id: int) -> None:
         """Discard the cached block, so that the next row number exceeds all that any process has reserved."""
         self.blocks.pop(storage_id, None)
 
-    async def rowid_block(self, storage_id: int, wanted: int) -> int:
-        """Reserve `wanted` consecutive row numbers, and return the first."""
+    async def reserve_rowids(self, storage_id: int, count: int) -> int:
+        """Reserve `count` consecutive row numbers, and return the first."""
 
         def advance(position: codec.Position | None) -> codec.Position:
-            return codec.Position((0 if position is None else position.last) + wanted, called=True)
+            return codec.Position((0 if position is None else position.last) + count, called=True)
 
-        return (await update_position(self._coordinator, storage_id, advance)).last - wanted + 1
+        return (await update_position(self._coordinator, storage_id, advance)).last - count + 1
 
     async def rowid(self, storage_id: int, near: Transaction | None = None) -> int:
         """Allocate a row number that the table has never used. For `near`, see `take_rowid`."""
@@ -106,9 +106,9 @@ class RowNumbers:
             await self._reserve(storage_id)
         return number
 
-    async def continue_rowids(self, storage_id: int, before: int) -> None:
-        """Start the row numbers of new storage where those of the storage `before` left off."""
-        data = await self._coordinator.read_latest(codec.sequence_key(before))
+    async def continue_rowids(self, storage_id: int, old_storage_id: int) -> None:
+        """Start the row numbers of new storage where those of the storage `old_storage_id` left off."""
+        data = await self._coordinator.read_latest(codec.sequence_key(old_storage_id))
         if data is not None:
             await update_position(self._coordinator, storage_id, lambda _: codec.decode_position(data))
 

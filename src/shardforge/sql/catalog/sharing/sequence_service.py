@@ -28,7 +28,7 @@ from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.shard.client.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
-from shardforge.sql.catalog.sharing.reserves import MOST_AHEAD, Reserve, update_position
+from shardforge.sql.catalog.sharing.reserves import RESERVATION_MAX, Reserve, update_position
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.row_locks import Serial
@@ -36,12 +36,12 @@ from shardforge.txn.row_locks import Serial
 if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
-_ONE_BY_ONE: Final = 4
+_UNBATCHED_VALUES: Final = 4
 """A statement with an unknown row count first allocates this many values one at a time.
 
 After that, each batch is as large as the number of values that it has used so far.
 """
-_SPARE_NS: Final = 200_000_000
+_SPARE_TTL_NS: Final = 200_000_000
 """The age at which spares expire, so that a long statement's values stay close to those of other sessions."""
 
 
@@ -138,18 +138,18 @@ class SequenceStore:
         assert self._peers is not None, "sessions of stale reads allocate nothing"
         spare, clock = spares.by_storage.get(sequence.storage_id), self._peers.clock
         if spare is not None and (
-            spare.statement_us != statement_us or clock.monotonic_ns() - spare.allocated_ns > _SPARE_NS
+            spare.statement_us != statement_us or clock.monotonic_ns() - spare.allocated_ns > _SPARE_TTL_NS
         ):
-            self._give_back(spare)
+            self._return_spare(spare)
             spare = None
         if self._reserve_of(sequence) is not None:
             return (await self._ask(sequence, _Action.ALLOCATE, 0, 1))[0]
         if spare is None or not spare.count:
             used = 0 if spare is None else spare.used
-            wanted = spares.rows or (1 if used < _ONE_BY_ONE else min(used, MOST_AHEAD))
-            first, allocated = await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
+            requested = spares.rows or (1 if used < _UNBATCHED_VALUES else min(used, RESERVATION_MAX))
+            first, allocated = await self._ask(sequence, _Action.ALLOCATE, 0, requested)
             spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, allocated, used)
-            self._keep(spares, spare)
+            self._store_spare(spares, spare)
         spare.next += sequence.increment
         spare.count -= 1
         spare.used += 1
@@ -180,31 +180,31 @@ class SequenceStore:
         assert self._peers is not None, "sessions of stale reads allocate nothing"
         value = await lock(Serial(shard, pack((sequence, key))))
         if value is not None:
-            self._keep(spares, _Spare(sequence, statement_us, self._peers.clock.monotonic_ns(), value, 1))
+            self._store_spare(spares, _Spare(sequence, statement_us, self._peers.clock.monotonic_ns(), value, 1))
 
-    def _keep(self, spares: Spares, spare: _Spare) -> None:
+    def _store_spare(self, spares: Spares, spare: _Spare) -> None:
         spares.by_storage[spare.sequence.storage_id] = spare
         self._spares[spares] = None
 
     def give_up(self, spares: Spares) -> list[asyncio.Future[Any]]:
         """Give a session's spares back, and return the futures of the controller's replies."""
-        answers = [self._give_back(spare) for spare in spares.by_storage.values()]
+        replies = [self._return_spare(spare) for spare in spares.by_storage.values()]
         spares.by_storage.clear()
         self._spares.pop(spares, None)
-        return [answer for answer in answers if answer is not None]
+        return [reply for reply in replies if reply is not None]
 
-    def _give_back(self, spare: _Spare) -> asyncio.Future[Any] | None:
-        left, spare.count, spare.used = spare.count, 0, 0
-        return self.give_back(spare.sequence, spare.next, left) if left else None
+    def _return_spare(self, spare: _Spare) -> asyncio.Future[Any] | None:
+        unused, spare.count, spare.used = spare.count, 0, 0
+        return self.give_back(spare.sequence, spare.next, unused) if unused else None
 
-    def _recall(self, sequence: Sequence) -> None:
+    def _return_all_spares(self, sequence: Sequence) -> None:
         for spares in self._spares:
             if sequence.storage_id in spares.by_storage:
-                self._give_back(spares.by_storage[sequence.storage_id])
+                self._return_spare(spares.by_storage[sequence.storage_id])
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """Allocate up to `wanted` values for one statement, and return (first value, count). Raises: 2200H."""
-        self._recall(sequence)
+        self._return_all_spares(sequence)
         return await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
 
     def give_back(self, sequence: Sequence, first: int, values: int) -> asyncio.Future[Any] | None:
@@ -217,12 +217,12 @@ class SequenceStore:
 
     async def set(self, sequence: Sequence, value: int, *, called: bool) -> None:
         """setval(): the next value is `value`, or the one after it when `called`. Not rolled back."""
-        self._recall(sequence)
+        self._return_all_spares(sequence)
         await self._ask(sequence, _Action.SET, value, int(called))
 
     async def position(self, sequence: Sequence) -> codec.Position:
         """The position that `SELECT last_value, is_called` shows. Values that are only reserved count as unissued."""
-        self._recall(sequence)
+        self._return_all_spares(sequence)
         last, called = await self._ask(sequence, _Action.POSITION, 0, 0)
         return codec.Position(last, bool(called))
 
@@ -236,45 +236,45 @@ class SequenceStore:
         request, reserve = _Request(0, sequence, action, value, values), self._reserve_of(sequence)
         if reserve is not None:
             async with reserve.busy:
-                answer = await _carry_out(reserve, request)
+                result = await _carry_out(reserve, request)
             if self._reserve_of(sequence) is reserve:
-                return answer
+                return result
         return await self._send(request)
 
     def _send(self, request: _Request) -> asyncio.Future[tuple[int, int]]:
         assert self._peers is not None, "without a membership every sequence is answered here"
-        answer: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
         storage = request.sequence.storage_id
         if storage not in self._queues:
             self._queues[storage] = deque()
-            _ = self._peers.tasks.spawn(self._work_off(self._peers, storage))
-        self._queues[storage].append((request, answer))
-        return answer
+            _ = self._peers.tasks.spawn(self._drain_queue(self._peers, storage))
+        self._queues[storage].append((request, future))
+        return future
 
-    async def _work_off(self, peers: PeerGroup, storage: int) -> None:
+    async def _drain_queue(self, peers: PeerGroup, storage: int) -> None:
         queue = self._queues[storage]
         while queue:
             if queue[0][1].cancelled():
                 queue.popleft()
                 continue
             head = queue[0][0]
-            together = list(takewhile(lambda entry: entry[0].action is _Action.ALLOCATE, queue)) or [queue[0]]
-            total = sum(request.count for request, _ in together)
+            batch = list(takewhile(lambda entry: entry[0].action is _Action.ALLOCATE, queue)) or [queue[0]]
+            total = sum(request.count for request, _ in batch)
             request = _Request(next(self._numbers), head.sequence, head.action, head.value, total)
             try:
-                value, left = await peers.membership.calls.to_controller(SEQUENCE, request)
+                value, remaining = await peers.membership.calls.to_controller(SEQUENCE, request)
             except DatabaseError as error:
-                for _ in together:  # values that could not be given back leave a gap
+                for _ in batch:  # values that could not be given back leave a gap
                     _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))
                 continue
             if head.action is not _Action.ALLOCATE:
-                _settle(queue.popleft()[1], (value, left))
+                _settle(queue.popleft()[1], (value, remaining))
                 continue
-            while left:  # requests that get no value stay queued
-                request, answer = queue.popleft()
-                share = min(request.count, left)
-                _settle(answer, (value, share))
-                value, left = value + share * head.sequence.increment, left - share
+            while remaining:  # requests that get no value stay queued
+                request, future = queue.popleft()
+                share = min(request.count, remaining)
+                _settle(future, (value, share))
+                value, remaining = value + share * head.sequence.increment, remaining - share
         del self._queues[storage]
 
     # ---- the controller --------------------------------------------------------------------------
@@ -304,12 +304,12 @@ class SequenceStore:
         reserve = self._reserve_of(request.sequence)
         if reserve is not None:
             async with reserve.busy:
-                number, answer = reserve.answers.get(sender, (0, (0, 0)))
+                number, result = reserve.answers.get(sender, (0, (0, 0)))
                 if number < request.number:
-                    answer = await _carry_out(reserve, request)
-                    reserve.answers[sender] = request.number, answer
+                    result = await _carry_out(reserve, request)
+                    reserve.answers[sender] = request.number, result
             if self._reserve_of(request.sequence) is reserve:
-                return answer
+                return result
         raise ConsensusError("this process is not the controller")
 
 
@@ -326,10 +326,10 @@ async def _carry_out(reserve: Reserve, request: _Request) -> tuple[int, int]:
     return 0, 0
 
 
-def _settle(answer: asyncio.Future[tuple[int, int]], outcome: tuple[int, int] | DatabaseError) -> None:
-    if answer.cancelled():
+def _settle(future: asyncio.Future[tuple[int, int]], outcome: tuple[int, int] | DatabaseError) -> None:
+    if future.cancelled():
         return
     if isinstance(outcome, DatabaseError):
-        answer.set_exception(outcome)
+        future.set_exception(outcome)
     else:
-        answer.set_result(outcome)
+        future.set_result(outcome)

@@ -67,7 +67,7 @@ class StrongLocks:
         self._peers = peers
         self._numbers = count(1)
         self._holdings: dict[LockOwner, _Holding] = {}
-        peers.membership.calls.answer(IN_FORCE, self._on_newcomer)
+        peers.membership.calls.answer(IN_FORCE, self._on_peer_join)
         peers.membership.calls.answer(VERDICT, self._on_verdict)
 
     async def acquire(
@@ -112,11 +112,11 @@ class StrongLocks:
         self._holdings[owner].tables.add(table)
         return self._holdings[owner]
 
-    async def _wait(self, waiter: Waiter, timeout_ms: int, refusal: Exception | None) -> None:
+    async def _wait(self, waiter: Waiter, timeout_ms: int, nowait_error: Exception | None) -> None:
         owner = waiter.owner
         holding = self._holding(owner, waiter.table)
-        waiter.on_advance = partial(self._begin_asking, holding, waiter, refusal)
-        self._begin_asking(holding, waiter, refusal)
+        waiter.on_advance = partial(self._restart_request, holding, waiter, nowait_error)
+        self._restart_request(holding, waiter, nowait_error)
         try:
             with self._locks.waits.elsewhere(owner.transaction or TxnId(0)):
                 await self._locks.wait(waiter, timeout_ms)
@@ -126,12 +126,12 @@ class StrongLocks:
             self.released(owner)
             raise
 
-    def _begin_asking(self, holding: _Holding, waiter: Waiter, refusal: Exception | None) -> None:
+    def _restart_request(self, holding: _Holding, waiter: Waiter, nowait_error: Exception | None) -> None:
         if holding.asking is not None:
             holding.asking.cancel()
-        holding.asking = self._peers.tasks.spawn(self._ask(holding, waiter, refusal))
+        holding.asking = self._peers.tasks.spawn(self._ask(holding, waiter, nowait_error))
 
-    async def _ask(self, holding: _Holding, waiter: Waiter, refusal: Exception | None) -> None:
+    async def _ask(self, holding: _Holding, waiter: Waiter, nowait_error: Exception | None) -> None:
         """Keep requesting until the waiter gets its lock or fails."""
         if waiter.owner.releasing is not None:  # a release that arrives after a later request would be ignored
             await asyncio.wait({waiter.owner.releasing})
@@ -141,8 +141,8 @@ class StrongLocks:
                 self._locks.take(waiter)
                 return
             while not await self._take(holding, waiter):
-                if refusal is not None:
-                    raise refusal
+                if nowait_error is not None:
+                    raise nowait_error
                 await self._until_free(holding, waiter, Step.WAIT)
         except DatabaseError as error:
             waiter.fail(error)
@@ -163,8 +163,8 @@ class StrongLocks:
 
     async def _until_free(self, holding: _Holding, waiter: Waiter, step: Step) -> None:
         while True:
-            answers = await self._round(holding, waiter, step)
-            if all(answers.values()) and await self._locks.until_free(waiter, POLL_SECONDS):
+            replies = await self._round(holding, waiter, step)
+            if all(replies.values()) and await self._locks.until_free(waiter, POLL_SECONDS):
                 return
 
     async def _round(self, holding: _Holding, waiter: Waiter, step: Step) -> dict[int, bool]:
@@ -181,17 +181,17 @@ class StrongLocks:
             del self._holdings[owner]
             owner.shared = False
         if self._peers.others:
-            standing = self._standing([holding] if owner.shared else [])
-            owner.releasing = self._peers.tasks.spawn(self._peers.tell(RELEASE, standing))
+            lock_state = self._lock_state([holding] if owner.shared else [])
+            owner.releasing = self._peers.tasks.spawn(self._peers.tell(RELEASE, lock_state))
 
-    def _standing(self, detailed: list[_Holding]) -> Standing:
+    def _lock_state(self, detailed: list[_Holding]) -> Standing:
         serials = [holding.holder.serial for holding in self._holdings.values()]
         held = [(holding.holder, holding.held()) for holding in detailed]
         return Standing(next(self._numbers), self._catalog.position, serials, held)
 
-    async def _on_newcomer(self, _incarnation: int, _: None) -> Standing:
+    async def _on_peer_join(self, _incarnation: int, _: None) -> Standing:
         """Report all locks to a joining process. Later requests will include it, as it is already a member."""
-        return self._standing(list(self._holdings.values()))
+        return self._lock_state(list(self._holdings.values()))
 
     async def _on_verdict(self, _incarnation: int, verdict: Verdict) -> None:
         waiter = next((o.waiting_for for o, h in self._holdings.items() if h.holder.serial == verdict.serial), None)

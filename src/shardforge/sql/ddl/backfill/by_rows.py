@@ -39,7 +39,7 @@ from shardforge.sql.ddl.backfill.worker_evaluation import ROWS_A_TURN
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of
-from shardforge.sql.execute.constraints.details import Viewer, about_key, current_viewer
+from shardforge.sql.execute.constraints.details import Viewer, current_viewer, key_detail
 from shardforge.sql.execute.constraints.key_types import KeyTypes
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, row_codec, stored_positions
@@ -141,7 +141,7 @@ def evaluator(ddl: Ddl, table: Table, expression: tree.Expression) -> Evaluate:
 
 def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> QueryError:
     """Build the error for two rows with the same unique key."""
-    key = index_builder(ddl, table).index_key(table, index, values)
+    key = index_error_viewer(ddl, table).index_key(table, index, values)
     return QueryError(
         f'could not create unique index "{index.name}"',
         "23505",
@@ -152,7 +152,7 @@ def duplicate(ddl: Ddl, table: Table, index: Index, values: Sequence[Any]) -> Qu
     )
 
 
-def index_builder(ddl: Ddl, table: Table) -> Viewer:
+def index_error_viewer(ddl: Ddl, table: Table) -> Viewer:
     """The `Viewer` that decides which values an index build's errors show. Builds run as the table's owner."""
     return Viewer(access_of(ddl.catalog, ddl.catalog.role_by_id(table.owner)), ddl.ctx.execution.eval)
 
@@ -172,19 +172,19 @@ async def build_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Write the entries of the table's new index, then the descriptor. Raises: 23505."""
     table = replace(table, version=table.version + 1)
     writer = BulkWriter(ddl, entries_of(table, index), inside=ddl.writes_inside(table))
-    shown = ddl.store.progress
+    progress_by_session = ddl.store.progress
     rows = max(0, int(ddl.catalog.statistics.rows_of(table)))
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
-    shown[ddl.ctx.session_id] = progress
+    progress_by_session[ddl.ctx.session_id] = progress
     try:
         if index.needs_backfill:
             with ddl.ctx.as_owner(table):
                 await _write_entries(ddl, table, index, writer, progress)
     finally:
-        shown.pop(ddl.ctx.session_id, None)
+        progress_by_session.pop(ddl.ctx.session_id, None)
     await writer.finish()
     if ddl.transaction.kept_snapshot is not None and index.unique:
-        ddl.transaction.built_indexes += (_has_key(IndexSpace(table, index)),)
+        ddl.transaction.built_indexes += (_key_matcher(IndexSpace(table, index)),)
     if ddl.transaction.kept_snapshot and ddl.is_committed(table):  # an older snapshot may see unindexed rows
         ddl.store.note_unseen([index.id])
     await ddl.put(table)
@@ -210,11 +210,11 @@ async def _write_entries(ddl: Ddl, table: Table, index: Index, writer: BulkWrite
         row_key = error.row_key or (error.key and await transaction.get(error.key)) or b""
         if stored := row_key and await transaction.get(row_key):  # a worker identified the row, so skip the search
             raise duplicate(ddl, table, index, entries.values(row_codec(table).decode(stored), context)) from None
-        await _refuse_duplicates(ddl, table, entries)
+        await _raise_on_duplicate(ddl, table, entries)
         raise AssertionError("the duplicate's rows are in the table, which is locked") from None
 
 
-def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
+def _key_matcher(space: IndexSpace) -> Callable[[bytes], bool]:
     """Return a predicate for whether a key belongs to the index."""
     spans, owns = space.whole(), space.owner()
     return lambda key: any(start <= key < end for start, end in spans) and (owns is None or owns(key))
@@ -223,22 +223,22 @@ def _has_key(space: IndexSpace) -> Callable[[bytes], bool]:
 async def verify_distinct(ddl: Ddl, table: Table, index: Index) -> None:
     """Raise 23505 if two rows have the same key in an index whose entries do not enforce uniqueness."""
     if not await are_distinct(ddl, table, index):
-        await _refuse_duplicates(ddl, table, index_writer(ddl, table, replace(index, unique=True)))
+        await _raise_on_duplicate(ddl, table, index_writer(ddl, table, replace(index, unique=True)))
 
 
-async def _refuse_duplicates(ddl: Ddl, table: Table, entries: IndexWriter) -> None:
+async def _raise_on_duplicate(ddl: Ddl, table: Table, entries: IndexWriter) -> None:
     """Raise 23505 for the first of two rows with the same entry. As in PostgreSQL, expression errors come first."""
-    context, twice = ddl.ctx.execution, b""
+    context, duplicate_key = ddl.ctx.execution, b""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
-            if (found := entries.entry(row, context)) is not None and found.unique and not twice:
-                twice = found.key if found.key in seen else b""
+            if (found := entries.entry(row, context)) is not None and found.unique and not duplicate_key:
+                duplicate_key = found.key if found.key in seen else b""
                 seen.add(found.key)
-    if twice:
+    if duplicate_key:
         async for chunk in scan_rows(ddl, table):
             for _, row in chunk:
-                if (found := entries.entry(row, context)) is not None and found.key == twice:
+                if (found := entries.entry(row, context)) is not None and found.key == duplicate_key:
                     raise duplicate(ddl, table, entries.index, entries.values(row, context))
 
 
@@ -251,18 +251,18 @@ async def verify_rows(ddl: Ddl, table: Table, rule: Rule, test: Test) -> None:
     For a small table, every row is tested. For a large table, workers scan the rows, and only those that they cannot
     prove valid are tested.
     """
-    tested, is_chosen = 0, False
+    tested, has_tried_workers = 0, False
     # Test this many rows before considering workers, because estimating the table's size costs about as much.
     first_rows = ddl.ctx.bulk.threshold("check") // 200
     async with aclosing(scan_rows(ddl, table)) as chunks:
         async for chunk in chunks:
-            if not is_chosen and tested >= first_rows:
-                is_chosen = True
+            if not has_tried_workers and tested >= first_rows:
+                has_tried_workers = True
                 if await verify_by_files(ddl, table, table, ddl.transaction, rule, test):
                     return
             await test([row for _, row in chunk])
             tested += len(chunk)
-    if not is_chosen:
+    if not has_tried_workers:
         ddl.ctx.bulk.choose("check")
 
 
@@ -277,7 +277,7 @@ async def verify_condition(ddl: Ddl, table: Table, condition: tree.Expression, e
     await verify_rows(ddl, table, Holds([condition]), test)
 
 
-def contains_nulls(ddl: Ddl, table: Table, column: str) -> QueryError:
+def null_values_error(ddl: Ddl, table: Table, column: str) -> QueryError:
     """Build the error for a NOT NULL constraint that existing rows violate."""
     return QueryError(
         f'column "{column}" of relation "{table.name}" contains null values',
@@ -294,12 +294,12 @@ def check_tester(ddl: Ddl, table: Table, check: Check) -> Callable[[Row], None]:
 
     def test(row: Row) -> None:
         if holds(row) is False:
-            raise _violated(ddl, table, check)
+            raise _check_violation(ddl, table, check)
 
     return test
 
 
-def _violated(ddl: Ddl, table: Table, check: Check) -> QueryError:
+def _check_violation(ddl: Ddl, table: Table, check: Check) -> QueryError:
     return QueryError(
         f'check constraint "{check.name}" of relation "{table.name}" is violated by some row',
         "23514",
@@ -312,7 +312,7 @@ def _violated(ddl: Ddl, table: Table, check: Check) -> QueryError:
 async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
     """Raise 23514 if any row violates the check."""
     condition = expressions.bind(ddl, table, check.expression)
-    await verify_condition(ddl, table, condition, lambda: _violated(ddl, table, check))
+    await verify_condition(ddl, table, condition, lambda: _check_violation(ddl, table, check))
 
 
 def checks_over(table: Table, attnums: Collection[int]) -> list[Check]:
@@ -331,7 +331,7 @@ def columns_of_index(table: Table, index: Index) -> set[int]:
 async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
     """Raise 23502 if any row has NULL in the column."""
     condition = tree.NullTest(expressions.bind(ddl, table, quote_identifier(column.name)), negated=True)
-    await verify_condition(ddl, table, condition, lambda: contains_nulls(ddl, table, column.name))
+    await verify_condition(ddl, table, condition, lambda: null_values_error(ddl, table, column.name))
 
 
 async def verify_virtual(ddl: Ddl, table: Table, column: Column) -> None:
@@ -358,14 +358,14 @@ async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Ta
     to_target = KeyTypes(table, key, target).to_target
 
     async def test(rows: Sequence[Row]) -> None:
-        wanted = [pick(row) for row in rows]
-        if key.match_full and any(None in values and any(v is not None for v in values) for values in wanted):
+        key_values = [pick(row) for row in rows]
+        if key.match_full and any(None in values and any(v is not None for v in values) for values in key_values):
             raise _dangling(ddl, table, key, target, None)
-        complete = [values for values in wanted if None not in values]
-        sought = [keys.of(to_target(values), ddl) for values in complete]
-        found = await ddl.transaction.get_many([wanted_key or b"" for wanted_key in sought])
-        for values, wanted_key, present in zip(complete, sought, found, strict=True):
-            if present is None or wanted_key is None:
+        complete = [values for values in key_values if None not in values]
+        target_keys = [keys.of(to_target(values), ddl) for values in complete]
+        found = await ddl.transaction.get_many([target_key or b"" for target_key in target_keys])
+        for values, target_key, present in zip(complete, target_keys, found, strict=True):
+            if present is None or target_key is None:
                 raise _dangling(ddl, table, key, target, values)
 
     await verify_rows(ddl, table, rule, test)
@@ -375,8 +375,8 @@ def _dangling(ddl: Ddl, table: Table, key: ForeignKey, target: Table, values: Se
     if values is None:
         detail = "MATCH FULL does not allow mixing of null and nonnull key values."
     else:
-        shown = current_viewer(ddl.ctx.execution.eval).key(table, key.columns, values)
-        detail = about_key(shown, f'is not present in table "{target.name}"')
+        key_text = current_viewer(ddl.ctx.execution.eval).key(table, key.columns, values)
+        detail = key_detail(key_text, f'is not present in table "{target.name}"')
     return QueryError(
         f'insert or update on table "{table.name}" violates foreign key constraint "{key.name}"',
         "23503",

@@ -39,13 +39,13 @@ from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.worker_evaluation import WorkerEvaluator
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
-from shardforge.storage.estimation import cuts_of_span
+from shardforge.storage.estimation import split_keys_of_span
 from shardforge.txn.bulk.ingest import moment, repeated
 from shardforge.txn.coordinator import Isolation, Transaction
 
 INTERRUPTIBLE = False  # this module assumes that the shard map changes only during an await
 
-TERMS_A_ROW: Final = 10
+TERMS_PER_ROW: Final = 10
 """Weight of a row in the size estimate for an inverted index, which has one entry per term."""
 ROWS_A_WORKER: Final = limits.declare(__name__, "ROWS_A_WORKER", 200_000, small=10)
 """One worker is used per this many rows, subject to availability."""
@@ -91,7 +91,7 @@ async def source_of(
     await coordinator.client.ask_over(spans, Close(timestamp, wait=True, spans=spans))
     least, spare = chooser.threshold(kind), 1 if ddl.ctx.workers is None else ddl.ctx.workers.spare
     rows = await rows_in(ddl, table, least=least, enough=max(least, ROWS_A_WORKER * spare))
-    workers = chooser.choose(kind, rows * (TERMS_A_ROW if any(index.inverted for index in indexes) else 1))
+    workers = chooser.choose(kind, rows * (TERMS_PER_ROW if any(index.inverted for index in indexes) else 1))
     return None if workers is None else Source(workers, table, timestamp, rows)
 
 
@@ -126,7 +126,7 @@ def parts_of(ddl: Ddl, source: Source, *, alone: bool = False) -> list[list[Boun
         cuts = [shard.descriptor.span.start for shard in others]
         replica = ddl.store.coordinator.client.host.find(first.id)
         if not cuts and replica is not None and replica.is_whole:
-            cuts = cuts_of_span(replica.machine.engine, start, end, count)
+            cuts = split_keys_of_span(replica.machine.engine, start, end, count)
         spans = list(pairwise([start, *cuts, end]))
     size = -(-len(spans) // count)
     return [spans[at : at + size] for at in range(0, len(spans), size)]
@@ -147,7 +147,7 @@ async def _drive(
     ddl: Ddl,
     source: Source,
     spans: Sequence[Bounds],
-    questions: WorkerEvaluator,
+    evaluator: WorkerEvaluator,
     adder: Adder,
     progress: IndexProgress | None,
     *,
@@ -155,27 +155,27 @@ async def _drive(
 ) -> bytes:
     """Run a worker over the rows in ascending `spans` and pass its output to `adder`. Returns the resume key.
 
-    `questions` evaluates the expressions that the worker cannot. With `one_run`, the worker stops after one batch.
+    `evaluator` evaluates the expressions that the worker cannot. With `one_run`, the worker stops after one batch.
     """
     work, table, timestamp = adder.work, source.table, source.timestamp
     fetch_bytes = FETCH_BYTES if one_run else INFINITY
     copies = await engine_copies(ddl.store.coordinator, table, spans, timestamp, work, fetch_bytes)
-    await questions.begin(work, copies, table, spans, timestamp)
-    found = Progress(0, full=False)
-    while not (found.done or (one_run and found.full)):
-        before, found = found, await questions.gather(work)
-        if found.doubtful:
+    await evaluator.begin(work, copies, table, spans, timestamp)
+    report = Progress(0, full=False)
+    while not (report.done or (one_run and report.full)):
+        before, report = report, await evaluator.gather(work)
+        if report.doubtful:
             raise _UnfitRowError
         if progress is not None:
-            progress.rows += found.rows - before.rows
-        await adder.add(found)
-    return copies[-1].end if found.done else found.last + b"\x00"
+            progress.rows += report.rows - before.rows
+        await adder.add(report)
+    return copies[-1].end if report.done else report.last + b"\x00"
 
 
-async def _drive_all(
+async def _run_workers(
     ddl: Ddl,
     source: Source,
-    questions: WorkerEvaluator,
+    evaluator: WorkerEvaluator,
     ingest: Ingest | None,
     progress: IndexProgress | None,
     *,
@@ -185,11 +185,11 @@ async def _drive_all(
 
     Returns the number of keys produced for the first index.
     """
-    parts = parts_of(ddl, source, alone=alone or questions.may_wait)
+    parts = parts_of(ddl, source, alone=alone or evaluator.may_wait)
     async with AsyncExitStack() as stack:
         adders = [Adder(await stack.enter_async_context(await source.workers.take()), ingest) for _ in parts]
         jobs = zip(parts, adders, strict=True)
-        await together([_drive(ddl, source, part, questions, adder, progress) for part, adder in jobs])
+        await together([_drive(ddl, source, part, evaluator, adder, progress) for part, adder in jobs])
         await adders[0].finish(*adders[1:])
         return sum([await adder.work.call("entries", kind=int) for adder in adders])
 
@@ -218,7 +218,7 @@ async def copy_by_files(
     numbered = not indexes and ROWID_COLUMN in dict(new.layouts[-1]) and ROWID_COLUMN not in dict(old.layouts[-1])
     await writer.begin()  # otherwise each part would write its own cleanup marker
     try:
-        rows = await _drive_all(
+        rows = await _run_workers(
             ddl, source, WorkerEvaluator(ddl, new, indexes), writer.ingest, progress, alone=numbered
         )
     except _UnfitRowError:
@@ -232,15 +232,15 @@ async def are_distinct(ddl: Ddl, table: Table, index: Index) -> bool:
     """Whether workers proved the keys distinct, for an index whose entries do not enforce uniqueness."""
     ddl.transaction.begin_statement()
     source = await source_of(ddl, "check", table, ddl.transaction, [index])
-    return source is not None and await _distinct_entries(ddl, source, index) is not None
+    return source is not None and await _count_distinct_entries(ddl, source, index) is not None
 
 
-async def _distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | None:
+async def _count_distinct_entries(ddl: Ddl, source: Source, index: Index) -> int | None:
     """Count the entries that the rows need in an index, without writing any. Returns None on a duplicate."""
     indexes = tuple(replace(one, unique=True) if one.id == index.id else one for one in source.table.indexes)
-    questions = WorkerEvaluator(ddl, replace(source.table, indexes=indexes), (index.number,))
+    evaluator = WorkerEvaluator(ddl, replace(source.table, indexes=indexes), (index.number,))
     try:
-        return await _drive_all(ddl, source, questions, None, None, alone=False)
+        return await _run_workers(ddl, source, evaluator, None, None, alone=False)
     except DuplicateKeyError:
         return None
 
@@ -255,14 +255,14 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 
     Returns False if the caller must fall back to the row-by-row path.
     """
-    questions = WorkerEvaluator(ddl, table, (index.number,))
-    source = await source_of(ddl, "index", table, None, [index], exact=not questions.may_wait)
+    evaluator = WorkerEvaluator(ddl, table, (index.number,))
+    source = await source_of(ddl, "index", table, None, [index], exact=not evaluator.may_wait)
     if source is None:
         return False
 
     async def fill(spans: Sequence[Bounds]) -> None:
         while spans:
-            run = partial(_fill_run, ddl, source, spans, questions, progress)
+            run = partial(_fill_run, ddl, source, spans, evaluator, progress)
             spans = spans_from(spans, await repeated(ddl.store.coordinator, run))
 
     try:
@@ -273,17 +273,17 @@ async def fill_by_files(ddl: Ddl, table: Table, index: Index, progress: IndexPro
 
 
 async def _fill_run(
-    ddl: Ddl, source: Source, spans: Sequence[Bounds], questions: WorkerEvaluator, progress: IndexProgress
+    ddl: Ddl, source: Source, spans: Sequence[Bounds], evaluator: WorkerEvaluator, progress: IndexProgress
 ) -> bytes:
     """Backfill one run at a new timestamp and return the resume key. Raises: RefusedError, DuplicateKeyError."""
-    entries = IndexSpace(source.table, questions.indexes[0]).whole()
+    entries = IndexSpace(source.table, evaluator.indexes[0]).whole()
     async with await source.workers.take() as work, moment(ddl.store.coordinator, entries) as now:
 
         async def ingest(work: Work, _spans: Sequence[Bounds]) -> None:
             await now.link(work.blocking, await work.write(now.timestamp, now.boundaries))
 
         source = source._replace(timestamp=now.timestamp)
-        return await _drive(ddl, source, spans, questions, Adder(work, ingest), progress, one_run=True)
+        return await _drive(ddl, source, spans, evaluator, Adder(work, ingest), progress, one_run=True)
 
 
 async def _count_entries(reading: Transaction, space: IndexSpace) -> int:
@@ -306,7 +306,7 @@ async def _all_have_entries(ddl: Ddl, source: Source, index: Index) -> bool:
         if index.predicate is None:
             rows: int | None = await _count_entries(reading, IndexSpace(table, table.indexes[0]))
         else:
-            rows = await _distinct_entries(ddl, source._replace(timestamp=await reading.read_timestamp()), index)
+            rows = await _count_distinct_entries(ddl, source._replace(timestamp=await reading.read_timestamp()), index)
         return rows == await _count_entries(reading, IndexSpace(table, index))
     finally:
         await reading.rollback()

@@ -32,14 +32,14 @@ CHANGES_A_COMMIT: Final = limits.declare(__name__, "CHANGES_A_COMMIT", 1000, sma
 async def catch_up(ddl: Ddl, feed: Feed, conversion: RowConverter, writer: BulkWriter) -> int:
     """Apply all changes committed so far and return their count. Raises the same errors as `row_conversion.copy`."""
     applied = 0
-    async with aclosing(_portions(feed)) as portions:
+    async with aclosing(_commit_batches(feed)) as portions:
         async for portion in portions:
             await _apply(ddl, portion, conversion, writer)
             applied += len(portion)
     return applied
 
 
-async def _portions(feed: Feed) -> AsyncGenerator[list[Change]]:
+async def _commit_batches(feed: Feed) -> AsyncGenerator[list[Change]]:
     """Yield the changes in order, in batches that end at commit boundaries."""
     portion: list[Change] = []
     async for batch in changes(feed):
@@ -56,16 +56,16 @@ async def _apply(ddl: Ddl, portion: Sequence[Change], conversion: RowConverter, 
     before = {change.key: change.before for change in reversed(portion)}.values()
     after = {change.key: change.after for change in portion}.values()
     if len(portion) <= CHANGES_A_COMMIT:
-        await _exchange(ddl, before, after, conversion, writer)
+        await _replace_rows(ddl, before, after, conversion, writer)
         return
     # Too large for one commit. Delete all old versions before writing any new ones.
-    for some in batched(before, CHANGES_A_COMMIT, strict=False):
-        await _exchange(ddl, some, (), conversion, writer)
-    for some in batched(after, CHANGES_A_COMMIT, strict=False):
-        await _exchange(ddl, (), some, conversion, writer)
+    for chunk in batched(before, CHANGES_A_COMMIT, strict=False):
+        await _replace_rows(ddl, chunk, (), conversion, writer)
+    for chunk in batched(after, CHANGES_A_COMMIT, strict=False):
+        await _replace_rows(ddl, (), chunk, conversion, writer)
 
 
-async def _exchange(
+async def _replace_rows(
     ddl: Ddl,
     before: Iterable[bytes | None],
     after: Iterable[bytes | None],
@@ -77,13 +77,13 @@ async def _exchange(
     reading = ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     try:
         old = [decode(data) for data in before if data is not None]
-        gone = await _stored(reading, conversion, old)
+        removed = await _stored(reading, conversion, old)
         new = [decode(data) for data in after if data is not None]
-        come = await _to_store(reading, conversion, new, gone)
+        added = await _new_pairs(reading, conversion, new, removed)
     finally:
         await reading.rollback()
-    writes: dict[bytes, bytes | None] = dict.fromkeys(gone.keys() - come.keys())
-    writes.update((key, value) for key, value in come.items() if gone.get(key) != value)
+    writes: dict[bytes, bytes | None] = dict.fromkeys(removed.keys() - added.keys())
+    writes.update((key, value) for key, value in added.items() if removed.get(key) != value)
     await writer.change(writes)
 
 
@@ -99,25 +99,25 @@ async def _stored(reading: Transaction, conversion: RowConverter, old: Iterable[
     return stored
 
 
-async def _to_store(
+async def _new_pairs(
     reading: Transaction,
     conversion: RowConverter,
     new: Iterable[Row],
-    gone: dict[bytes, bytes],
+    removed: dict[bytes, bytes],
 ) -> dict[bytes, bytes]:
-    """The key-value pairs to write for these rows, given that `gone` is deleted. Raises: 23505."""
-    come: dict[bytes, bytes] = {}
-    doubtful: dict[bytes, tuple[Pair, Row]] = {}
+    """The key-value pairs to write for these rows, given that `removed` is deleted. Raises: 23505."""
+    added: dict[bytes, bytes] = {}
+    to_check: dict[bytes, tuple[Pair, Row]] = {}
     for source in new:
         row = await conversion.row(source)
         for pair in conversion.pairs(row):
-            if pair.key in come:
+            if pair.key in added:
                 raise conversion.duplicate(pair.by, row)
-            come[pair.key] = pair.value
-            if pair.unique and pair.key not in gone:
-                doubtful[pair.key] = (pair, row)
-    for key, value in zip(doubtful, await reading.get_many(list(doubtful)), strict=True):
+            added[pair.key] = pair.value
+            if pair.unique and pair.key not in removed:
+                to_check[pair.key] = (pair, row)
+    for key, value in zip(to_check, await reading.get_many(list(to_check)), strict=True):
         if value is not None:
-            pair, row = doubtful[key]
+            pair, row = to_check[key]
             raise conversion.duplicate(pair.by, row)
-    return come
+    return added

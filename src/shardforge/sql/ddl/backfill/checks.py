@@ -97,13 +97,13 @@ async def _refers(ddl: Ddl, table: Table, rule: Referenced, rows: int, timestamp
     spans = IndexSpace(target, index).whole()
     if not _has_same_keys(table, rule) or has_own_writes(ddl, spans):
         return Refers(key, target, index)
-    theirs = await rows_in(ddl, target, least=TARGET_ROWS_MIN, enough=rows * READS_A_SEEK)
-    is_here = all(coordinator.client.host.find(shard.id) is not None for shard in by_shard(coordinator, spans))
-    is_vast = theirs >= rows * READS_A_SEEK  # the estimate stopped early, and few of the keys are needed
-    if theirs < TARGET_ROWS_MIN or (is_vast and not is_here):
+    target_rows = await rows_in(ddl, target, least=TARGET_ROWS_MIN, enough=rows * READS_A_SEEK)
+    is_local = all(coordinator.client.host.find(shard.id) is not None for shard in by_shard(coordinator, spans))
+    is_much_larger = target_rows >= rows * READS_A_SEEK  # the estimate stopped early, and few of the keys are needed
+    if target_rows < TARGET_ROWS_MIN or (is_much_larger and not is_local):
         return Refers(key, target, index)
     copies = await engine_copies(coordinator, target, spans, timestamp, work, index=index)
-    return Refers(key, target, index, copies, INFINITY if is_vast else theirs)
+    return Refers(key, target, index, copies, INFINITY if is_much_larger else target_rows)
 
 
 def _has_same_keys(table: Table, rule: Referenced) -> bool:
@@ -112,8 +112,8 @@ def _has_same_keys(table: Table, rule: Referenced) -> bool:
     if rule.parts is not None or not set(IndexSpace(target, rule.index).shard_key) <= set(key.target_columns):
         return False
     for attnum, other in zip(key.columns, key.target_columns, strict=True):
-        own, theirs = column_of(table, attnum).type_oid, column_of(target, other).type_oid
-        kinds = {kind_of(own), kind_of(theirs)}
-        if not (own == theirs or kinds == {"text"} or kinds <= _INTEGERS):
+        source_type, target_type = column_of(table, attnum).type_oid, column_of(target, other).type_oid
+        kinds = {kind_of(source_type), kind_of(target_type)}
+        if not (source_type == target_type or kinds == {"text"} or kinds <= _INTEGERS):
             return False
     return True

@@ -61,11 +61,11 @@ async def rewrite(
     marker = codec.Dropped(new)
     if ddl.admits_writers(old):
         writer = BulkWriter(ddl, marker, BATCH_BESIDE_WRITERS)
-        await _copy_beside_writers(ddl, conversion, writer)
+        await _copy_online(ddl, conversion, writer)
     else:
         writer = BulkWriter(ddl, marker, inside=ddl.writes_inside(old) or bool(ddl.transaction.kept_snapshot))
         await copy(ddl, conversion, writer)
-        await _exclude_key_checks(ddl, old)
+        await _wait_for_key_checks(ddl, old)
     await writer.finish()
     if conversion.numbered < 0 and ROWID_COLUMN in conversion.rows.position:
         await ddl.store.row_numbers.continue_rowids(new.storage_id, old.storage_id or old.id)
@@ -78,26 +78,26 @@ async def rewrite(
 
 async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Evaluate]) -> Table:
     """Like `rewrite`, where `values` computes the new or changed columns and all others are copied."""
-    kept = replace(new, layouts=(tuple(item for item in new.layouts[-1] if item[0] not in values),))
-    copied = iter(copied_columns(old, kept))
+    unchanged = replace(new, layouts=(tuple(item for item in new.layouts[-1] if item[0] not in values),))
+    copied = iter(copied_columns(old, unchanged))
     columns = [values[column_id] if column_id in values else next(copied) for column_id, _ in new.layouts[-1]]
     return await rewrite(ddl, old, new, columns, values.keys() & dict(old.layouts[-1]).keys())
 
 
-async def _exclude_key_checks(ddl: Ddl, table: Table) -> None:
+async def _wait_for_key_checks(ddl: Ddl, table: Table) -> None:
     """Wait for transactions whose foreign key checks have locked rows of this partition.
 
     Row locks do not move to the new storage. The partition's own table lock does not exclude those transactions,
     because they lock the referenced ancestor instead.
     """
     if table.bound is not None:
-        above = ddl.existing_table(table.bound.parent)
-        await _exclude_key_checks(ddl, above)
-        if above.referenced_by:
-            await ddl.acquire(ddl.change(above), TableLockMode.EXCLUSIVE, above.name)
+        parent = ddl.existing_table(table.bound.parent)
+        await _wait_for_key_checks(ddl, parent)
+        if parent.referenced_by:
+            await ddl.acquire(ddl.change(parent), TableLockMode.EXCLUSIVE, parent.name)
 
 
-async def _copy_beside_writers(ddl: Ddl, conversion: RowConverter, writer: BulkWriter) -> None:
+async def _copy_online(ddl: Ddl, conversion: RowConverter, writer: BulkWriter) -> None:
     """Like `copy`, but concurrently with writers. The table is locked exclusively for the final round."""
     coordinator = ddl.store.coordinator
     space = IndexSpace(conversion.old, conversion.old.indexes[0])
@@ -112,7 +112,7 @@ async def _copy_beside_writers(ddl: Ddl, conversion: RowConverter, writer: BulkW
         for _ in range(ROUNDS_MAX):
             if await catch_up(ddl, feed, conversion, writer) <= LAST_ROUND_CHANGES:
                 break
-        await _exclude_key_checks(ddl, conversion.old)
+        await _wait_for_key_checks(ddl, conversion.old)
         await ddl.lock_exclusively(conversion.old)
         await catch_up(ddl, feed, conversion, writer)
     finally:

@@ -24,8 +24,8 @@ from shardforge.sql.ddl.backfill.by_rows import (
     Row,
     check_tester,
     checks_over,
-    contains_nulls,
     duplicate,
+    null_values_error,
     row_writer,
     scan_rows,
 )
@@ -73,10 +73,10 @@ class RowConverter:
         self._runs_owners_code = ddl.owner != new.owner and (bool(checks) or any(one.texts for one in new.indexes))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]
-        self._key_places = [rows.position[attnum] for attnum in rows.key_columns]
-        used = {*self._key_places, *(rows.position[a] for a in rows.primary.shard_key)}
+        self._key_positions = [rows.position[attnum] for attnum in rows.key_columns]
+        used = {*self._key_positions, *(rows.position[a] for a in rows.primary.shard_key)}
         self._key_functions = [
-            function if place in used else _no_value for place, function in enumerate(self._functions)
+            function if position in used else _no_value for position, function in enumerate(self._functions)
         ]
         self._required = [(rows.position[c.id], c.name) for c in new.columns if c.never_stores_null]
         self.conditions = [expressions.bind(ddl, new, check.expression) for check in checks]
@@ -91,7 +91,7 @@ class RowConverter:
             row = (*row[:at], number, *row[at + 1 :])
         for position, name in self._required:
             if row[position] is None:
-                raise contains_nulls(self._ddl, self.new, name)
+                raise null_values_error(self._ddl, self.new, name)
         if self.checks:
             await self.test([row])
         return row
@@ -125,7 +125,7 @@ class RowConverter:
     def duplicate(self, index: IndexWriter | None, row: Row) -> QueryError:
         """Build the error for a duplicate key in `index`, or in the primary index if that is None."""
         if index is None:
-            values = [row[place] for place in self._key_places]
+            values = [row[position] for position in self._key_positions]
             return duplicate(self._ddl, self.new, self.new.indexes[0], values)
         with self._as_owner():
             return duplicate(self._ddl, self.new, index.index, index.values(row, self._context))
@@ -156,7 +156,7 @@ async def copy(ddl: Ddl, conversion: RowConverter, writer: BulkWriter, reading: 
     try:
         if await copy_by_files(ddl, conversion.old, conversion.new, (), writer, reading, exact=conversion.is_plain):
             if conversion.checks:
-                await _test_rows(ddl, conversion, reading)
+                await _verify_checks(ddl, conversion, reading)
             return
         async with aclosing(scan_rows(ddl, conversion.old, reading)) as chunks:
             async for chunk in chunks:
@@ -165,10 +165,10 @@ async def copy(ddl: Ddl, conversion: RowConverter, writer: BulkWriter, reading: 
                         await writer.flush()
         await writer.verify()
     except DuplicateKeyError:
-        raise await _found_twice(ddl, conversion, reading) from None
+        raise await _find_duplicate_error(ddl, conversion, reading) from None
 
 
-async def _test_rows(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> None:
+async def _verify_checks(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> None:
     if reading is None:
         ddl.transaction.begin_statement()
     rule = Holds(conversion.conditions)
@@ -192,7 +192,7 @@ def _add(conversion: RowConverter, writer: BulkWriter, row: Row) -> bool:
     return full
 
 
-async def _found_twice(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> QueryError:
+async def _find_duplicate_error(ddl: Ddl, conversion: RowConverter, reading: Transaction | None) -> QueryError:
     """Build the error for a duplicate key that spans batches, by converting all rows again to find it."""
     seen: set[bytes] = set()
     async for chunk in scan_rows(ddl, conversion.old, reading):

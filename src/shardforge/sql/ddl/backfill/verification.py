@@ -26,8 +26,8 @@ async def verify_changed(ddl: Ddl) -> None:
         if table is None:  # a CASCADE has since dropped it
             continue
         await _verify_guarded(ddl, table, _attnums(table, names))
-        for whole in _with_those_above(ddl, table):
-            for source, key in foreign_keys_over(ddl, whole, _attnums(whole, names)):
+        for ancestor in _with_ancestors(ddl, table):
+            for source, key in foreign_keys_over(ddl, ancestor, _attnums(ancestor, names)):
                 if key.validated and source.partitioning is None:  # each partition has its own copy of the key
                     keys[key.oid] = source, key
     for known, key in keys.values():
@@ -41,9 +41,9 @@ def foreign_keys_over(ddl: Ddl, table: Table, attnums: set[int]) -> Iterator[tup
     others = [ddl.catalog.table_by_id(oid) for oid in table.referenced_by if oid != table.id]
     for source in filter(None, (table, *others)):
         for key in source.foreign_keys:
-            own = key.columns if source.id == table.id else ()
-            theirs = key.target_columns if key.target == table.id else ()
-            if not attnums.isdisjoint((*own, *theirs)):
+            referencing = key.columns if source.id == table.id else ()
+            referenced = key.target_columns if key.target == table.id else ()
+            if not attnums.isdisjoint((*referencing, *referenced)):
                 yield source, key
 
 
@@ -58,7 +58,7 @@ def _attnums(table: Table, names: set[str]) -> set[int]:
     return {column.id for column in table.columns if column.name in names and not column.dropped}
 
 
-def _with_those_above(ddl: Ddl, table: Table) -> Iterator[Table]:
+def _with_ancestors(ddl: Ddl, table: Table) -> Iterator[Table]:
     """Yield a table and its partitioned ancestors. A foreign key to any of them may reference its rows."""
     yield table
     while table.bound is not None:

@@ -14,7 +14,7 @@ from typing import Final
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.bind import tree
-from shardforge.sql.bulk.formulas import Indexed, answer_codec, calls_users_code, formula_of, widener
+from shardforge.sql.bulk.formulas import Indexed, calls_user_function, formula_of, result_codec, widener
 from shardforge.sql.bulk.messages import CopyRequest, Formula, Progress, ShardCopy, settings_of
 from shardforge.sql.bulk.workers import Work
 from shardforge.sql.catalog.descriptors import Table
@@ -51,7 +51,7 @@ class WorkerEvaluator:
 
         This inspects the bound trees, because stored text does not show the functions that domain constraints call.
         """
-        return any(calls_users_code(computed.expressions) for _, computed in self._computed.values())
+        return any(calls_user_function(computed.expressions) for _, computed in self._computed.values())
 
     @cached_property
     def _formulas(self) -> dict[int, Formula]:
@@ -72,19 +72,19 @@ class WorkerEvaluator:
 
     async def gather(self, work: Work) -> Progress:
         """Run a worker's next step and answer its evaluation requests. Raises any error from the expressions."""
-        found: Progress = await work.call("gather", kind=Progress)
-        while found.asked is not None:
-            found = await work.call("gather", await self._answers(*found.asked), kind=Progress)
-        return found
+        progress: Progress = await work.call("gather", kind=Progress)
+        while progress.asked is not None:
+            progress = await work.call("gather", await self._evaluate_rows(*progress.asked), kind=Progress)
+        return progress
 
-    async def _answers(self, number: int, rows: Sequence[bytes]) -> list[bytes]:
+    async def _evaluate_rows(self, number: int, rows: Sequence[bytes]) -> list[bytes]:
         table, (index, computed) = self._table, self._computed[number]
         layout = {tree.ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
         evaluate = computed.compiled(layout, self._ddl.ctx.execution)
-        widened, encode = widener(table, self._formulas[number].columns), answer_codec(index).encode
-        answers: list[bytes] = []
+        widened, encode = widener(table, self._formulas[number].columns), result_codec(index).encode
+        results: list[bytes] = []
         for start in range(0, len(rows), ROWS_A_TURN):
             with self._ddl.ctx.as_owner(table):
-                answers += map(encode, evaluate([widened(row) for row in rows[start : start + ROWS_A_TURN]]))
+                results += map(encode, evaluate([widened(row) for row in rows[start : start + ROWS_A_TURN]]))
             await yield_now()
-        return answers
+        return results

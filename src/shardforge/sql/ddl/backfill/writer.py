@@ -68,7 +68,7 @@ class BulkWriter:
     async def begin(self) -> None:
         """Commit the cleanup marker, which covers everything written afterwards."""
         if not self._marker_key:
-            self._marker_key = await self._place_marker()
+            self._marker_key = await self._commit_marker()
 
     async def ingest(self, work: Work, spans: Sequence[Bounds]) -> None:
         """Ingest the sorted files that a worker writes for `spans`, after committing the cleanup marker."""
@@ -82,7 +82,7 @@ class BulkWriter:
         """
         if self._marker_key or self.inside:
             await self.flush()
-        if self._marker_key and await self._unique_keys() < self._unique:
+        if self._marker_key and await self._count_unique_keys() < self._unique:
             raise DuplicateKeyError
 
     async def change(self, writes: Mapping[bytes, bytes | None]) -> None:
@@ -97,7 +97,7 @@ class BulkWriter:
     async def finish(self) -> None:
         """Write the remaining pairs. All keys take effect when the DDL commits, which deletes the marker."""
         if not self._marker_key:
-            await self._write_inside()
+            await self._write_in_transaction()
             return
         if self._pending:
             await self.flush()
@@ -114,13 +114,13 @@ class BulkWriter:
     async def flush(self) -> None:
         """Write the buffered pairs."""
         if self.inside:
-            await self._write_inside()
+            await self._write_in_transaction()
             await self._ddl.transaction.stream()
         else:
             await self.begin()
             await transact(self._ddl.store.coordinator, self._write)
 
-    async def _place_marker(self) -> bytes:
+    async def _commit_marker(self) -> bytes:
         key = codec.dropped_key(await self._ddl.new_oid())
         self._ddl.store.building[key] = self._ddl.transaction
 
@@ -132,7 +132,7 @@ class BulkWriter:
         self._ddl.store.purge_wanted.set()
         return key
 
-    async def _write_inside(self) -> None:
+    async def _write_in_transaction(self) -> None:
         """Write the buffered pairs in the DDL's own transaction.
 
         Unique keys are locked first. Otherwise later statements of the transaction would consider them unused.
@@ -148,7 +148,7 @@ class BulkWriter:
         self._pending.clear()
         self._pending_unique.clear()
 
-    async def _unique_keys(self) -> int:
+    async def _count_unique_keys(self) -> int:
         """Count the keys in the unique indexes that the marker covers."""
         table, numbers = self._marker.table, self._marker.indexes
         transaction = self._ddl.store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)

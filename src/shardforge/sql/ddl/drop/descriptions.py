@@ -41,10 +41,10 @@ def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObje
     if isinstance(relation, Routine):
         schema = ddl.catalog.schema_by_id(relation.schema_id)
         found = [known for known in ddl.catalog.routines.named(relation.name) if known.routine.id == relation.id]
-        near = schema is not None and schema.name in ddl.search_path and bool(found)
-        place = "" if near or schema is None else f"{schema.name}."
+        is_on_path = schema is not None and schema.name in ddl.search_path and bool(found)
+        qualifier = "" if is_on_path or schema is None else f"{schema.name}."
         signature = ",".join(_parameter_type(ddl, parameter) for parameter in inputs(relation))
-        return f"function {place}{relation.name}({signature})"
+        return f"function {qualifier}{relation.name}({signature})"
     if isinstance(relation, UserType):
         return f"type {user_type_name(relation, ddl.catalog, ddl.search_path)}"
     materialized = isinstance(relation, Table) and relation.query is not None
@@ -55,8 +55,8 @@ def describe_operator(catalog: CatalogSnapshot, operator: Operator, search_path:
     """Describe an operator for a message, for example `operator ===(integer,integer)`."""
     sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
     schema = catalog.schema_by_id(operator.schema_id)
-    place = "" if schema is None or schema.name in search_path else f"{schema.name}."
-    return f"operator {place}{operator.name}({','.join(sides)})"
+    qualifier = "" if schema is None or schema.name in search_path else f"{schema.name}."
+    return f"operator {qualifier}{operator.name}({','.join(sides)})"
 
 
 def _parameter_type(ddl: Ddl, parameter: Parameter) -> str:

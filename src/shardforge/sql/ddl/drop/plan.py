@@ -73,8 +73,8 @@ class DropPlan:
 
     def descriptors(self) -> Iterator[Descriptor]:
         """Yield the objects that are dropped entirely."""
-        for some in (self.relations, self.schemas, self.routines, self.types, self.extensions, self.objects):
-            yield from some.values()
+        for group in (self.relations, self.schemas, self.routines, self.types, self.extensions, self.objects):
+            yield from group.values()
 
     def add(self, found: Descriptor) -> None:
         """Add a whole object. Databases and roles are ignored, because a plan never drops them."""
@@ -93,14 +93,14 @@ class DropPlan:
 
     def add_partitions(self, catalog: CatalogSnapshot) -> None:
         """Add the partitions of the plan's tables recursively, since they may reference other tables in the plan."""
-        waiting = list(self.relations.values())
-        while waiting:
-            relation = waiting.pop()
+        pending = list(self.relations.values())
+        while pending:
+            relation = pending.pop()
             for oid in relation.partitions if isinstance(relation, Table) else ():
                 partition = catalog.table_by_id(oid)
                 if partition is not None and oid not in self.relations:
                     self.relations[oid] = partition
-                    waiting.append(partition)
+                    pending.append(partition)
 
 
 def settle(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:

@@ -52,11 +52,11 @@ class ReverseIndex:
 
     def relations(self, *oids: int) -> list[Table | View]:
         """The tables and views that use any of these types, routines, collations or text search objects."""
-        return self._relations(oids, _in_relation)
+        return self._relations(oids, _relation_references)
 
     def users(self, oids: Iterable[int]) -> list[Table | View]:
         """The tables and views that use any of the oids as a type, in a default, or as a foreign key target."""
-        return self._relations(oids, _of_tables)
+        return self._relations(oids, _table_references)
 
     def tables(self, oids: Iterable[int]) -> list[Table]:
         """Like `users`, but only the tables."""
@@ -77,7 +77,7 @@ class ReverseIndex:
 
     def holders(self, oids: Iterable[int]) -> list[Table | View]:
         """The relations whose query, policies or rules reference any of the oids."""
-        return self._relations(oids, _in_queries)
+        return self._relations(oids, _all_query_references)
 
     def queries(self, *oids: int) -> list[tuple[View | Table, View]]:
         """The views and materialized views that reference any of the oids, each with its query."""
@@ -87,7 +87,7 @@ class ReverseIndex:
     def policies(self, *oids: int) -> list[tuple[Table, Policy, View]]:
         """The policy queries that reference any of the oids."""
         tables = (one for one in self.holders(oids) if isinstance(one, Table))
-        found = ((table, policy, getattr(policy, place)) for table in tables for policy, place in queries_of(table))
+        found = ((table, policy, getattr(policy, field)) for table in tables for policy, field in queries_of(table))
         return [item for item in found if _names(item[2], oids)]
 
     def rules(self, *oids: int) -> list[tuple[Table | View, Rule]]:
@@ -105,23 +105,23 @@ class ReverseIndex:
 
     def signatures(self, *types: int) -> list[Routine]:
         """The routines that reference any of the oids as a parameter type, a result type or in a parameter default."""
-        return self._catalog.routines_referring(types, _in_signature)
+        return self._catalog.routines_referring(types, _signature_references)
 
     def bodies(self, *oids: int) -> list[Routine]:
         """The routines whose bodies depend on any of the oids."""
-        return self._catalog.routines_referring(oids, _in_body)
+        return self._catalog.routines_referring(oids, _body_references)
 
     def aggregates(self, function: int) -> list[Routine]:
         """The aggregates that call a function."""
-        return self._catalog.routines_referring((function,), _in_aggregate)
+        return self._catalog.routines_referring((function,), _aggregate_references)
 
     def domains(self, *oids: int) -> list[Domain]:
         """The domains that are based on, or otherwise reference, any of the oids."""
-        return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, Domain)]
+        return [one for one in self._catalog.types_referring(oids, _type_references) if isinstance(one, Domain)]
 
     def composites(self, *oids: int) -> list[CompositeType]:
         """The composite types with an attribute of one of the types."""
-        return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
+        return [one for one in self._catalog.types_referring(oids, _type_references) if isinstance(one, CompositeType)]
 
     def classes(self, oid: int) -> list[OperatorClass]:
         """The operator classes in a family or for a type. A database has few, so a scan is sufficient."""
@@ -153,17 +153,17 @@ class ReverseIndex:
     @cached_property
     def _statistics(self) -> dict[int, list[ExtendedStatistics]]:
         found: dict[int, list[ExtendedStatistics]] = {}
-        for counted in self._catalog.objects.over_expressions():
-            for oid in set().union(*map(oids_named, counted.expressions)):
-                found.setdefault(oid, []).append(counted)
+        for statistics_object in self._catalog.objects.expression_statistics():
+            for oid in set().union(*map(oids_named, statistics_object.expressions)):
+                found.setdefault(oid, []).append(statistics_object)
         return found
 
     def extension_users(self, name: str) -> list[Table | View]:
         """The tables and views that use a type, a function or an operator class of an extension."""
-        return self._relations([("user", name)], _of_extensions)
+        return self._relations([("user", name)], _extension_references)
 
 
-def _of_tables(relation: StoredRelation) -> set[int]:
+def _table_references(relation: StoredRelation) -> set[int]:
     """The references that matter to DROP TABLE and to column changes.
 
     These are row types, the types of fields and index keys, the relations in defaults, and foreign key targets.
@@ -185,13 +185,13 @@ def field_types(row: RowType) -> set[int]:
     return {base_of(oid) for oid in oids if oid >= ROW_OIDS.start}
 
 
-def _in_relation(relation: StoredRelation) -> set[int]:
+def _relation_references(relation: StoredRelation) -> set[int]:
     if isinstance(relation, Sequence):
         return set()
     found = types_of(relation).union(*map(oids_named, texts_of(relation)))
     found.update(*map(used_by, relation.triggers))
     if isinstance(relation, Table) and relation.partitioning is not None:
-        found.update(*map(_in_key, relation.partitioning.columns))
+        found.update(*map(_partition_key_references, relation.partitioning.columns))
     query = relation.query if isinstance(relation, Table) else relation
     return found if query is None else found.union(query.depends_on_types, query.depends_on_routines)
 
@@ -201,7 +201,7 @@ def used_by(trigger: Trigger) -> set[int]:
     return {trigger.routine, *oids_named(trigger.condition or "")}
 
 
-def _in_key(part: PartitionColumn) -> set[int]:
+def _partition_key_references(part: PartitionColumn) -> set[int]:
     """The objects that one column of a partition key references."""
     return {part.own_class, part.hash_function, *oids_named(part.expression or "")} - {0}
 
@@ -212,7 +212,7 @@ def _in_member(member: FamilyMember) -> set[int]:
     )
 
 
-def _in_query(query: View | Rule) -> Iterable[int]:
+def _query_references(query: View | Rule) -> Iterable[int]:
     routines = query.depends_on_routines if isinstance(query, View) else ()
     return (
         *query.depends_on,
@@ -223,23 +223,23 @@ def _in_query(query: View | Rule) -> Iterable[int]:
 
 
 def _names(query: View | Rule, oids: Iterable[int]) -> bool:
-    return not set(_in_query(query)).isdisjoint(oids)
+    return not set(_query_references(query)).isdisjoint(oids)
 
 
 def _queries_in(relation: StoredRelation) -> list[View]:
     """The query of a view or materialized view, and those of a table's policies."""
     if not isinstance(relation, Table):
         return [relation] if isinstance(relation, View) else []
-    found = [getattr(policy, place) for policy, place in queries_of(relation)]
+    found = [getattr(policy, field) for policy, field in queries_of(relation)]
     return found if relation.query is None else [relation.query, *found]
 
 
-def _in_queries(relation: StoredRelation) -> list[int]:
+def _all_query_references(relation: StoredRelation) -> list[int]:
     rules = () if isinstance(relation, Sequence) else relation.rules
-    return [oid for found in (_queries_in(relation), rules) for query in found for oid in _in_query(query)]
+    return [oid for found in (_queries_in(relation), rules) for query in found for oid in _query_references(query)]
 
 
-def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
+def _extension_references(relation: StoredRelation) -> list[tuple[str, str | None]]:
     if isinstance(relation, Sequence):
         return []
     used = [pgdata.extension_of(oid) for oid in types_of(relation)]
@@ -249,7 +249,7 @@ def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
     return [("user", name) for name in used if name]
 
 
-def _in_type(found: UserType) -> set[object]:
+def _type_references(found: UserType) -> set[object]:
     below = types_below(found)
     keys: set[object] = {*below}
     if isinstance(found, Domain):
@@ -259,18 +259,18 @@ def _in_type(found: UserType) -> set[object]:
     return keys - {0}
 
 
-def _in_aggregate(known: Known) -> Iterable[int]:
+def _aggregate_references(known: Known) -> Iterable[int]:
     aggregate = known.routine.aggregate
     return (aggregate.transition, aggregate.final) if aggregate else ()
 
 
-def _in_signature(known: Known) -> Iterable[int]:
+def _signature_references(known: Known) -> Iterable[int]:
     routine = known.routine
     taken = (oid for parameter in routine.parameters for oid in (parameter.type_oid, parameter.declared))
     defaults = (oid for text in expressions_of(routine) for oid in oids_named(text))
     return (routine.result_type, routine.result_domain or routine.result_type, *taken, *defaults)
 
 
-def _in_body(known: Known) -> Iterable[int]:
+def _body_references(known: Known) -> Iterable[int]:
     uses = known.routine.uses
     return () if uses is None else (*uses.relations, *uses.others, *(relation for relation, _ in uses.columns))

@@ -44,12 +44,12 @@ from shardforge.sql.ddl.names import (
     KINDS,
     WORDS,
     is_of_kind,
-    refuse_kind,
     shown,
     split_name,
     sql_words,
     strings,
-    system_catalog,
+    system_catalog_error,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.privileges.policies import drop_policy
@@ -59,9 +59,9 @@ from shardforge.sql.ddl.routines.operators import drop_operators_in, dropped_ope
 from shardforge.sql.ddl.routines.triggers import drop_trigger
 from shardforge.sql.ddl.tables.drop_column import remove_column, remove_uses
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.inheritance import with_place
+from shardforge.sql.ddl.tables.inheritance import with_inheritance
 from shardforge.sql.ddl.usertypes.casts import drop_cast, drop_casts_of
-from shardforge.sql.ddl.usertypes.common import dropped_type
+from shardforge.sql.ddl.usertypes.common import find_type_to_drop
 from shardforge.sql.ddl.views.rules import drop_rule
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -80,12 +80,12 @@ async def _drop_operators(ddl: Ddl, node: Node) -> str:
             describe_operator(ddl.catalog, operator, ddl.search_path),
             node.get("behavior") == "DROP_CASCADE",
         )
-        await drop_users(ddl, DropPlan(parts={(operator.oid, 0): what}), what, cascade=cascade)
+        await drop_dependents(ddl, DropPlan(parts={(operator.oid, 0): what}), what, cascade=cascade)
         await remove_operator(ddl, operator)
     return "DROP OPERATOR"
 
 
-_OF_TABLES: Final[dict[str, Drop]] = {
+_PART_HANDLERS: Final[dict[str, Drop]] = {
     "OBJECT_TRIGGER": drop_trigger,
     "OBJECT_POLICY": drop_policy,
     "OBJECT_RULE": drop_rule,
@@ -97,14 +97,14 @@ _OF_TABLES: Final[dict[str, Drop]] = {
 async def drop(ddl: Ddl, node: Node) -> str:
     """Execute DROP. Objects of unsupported kinds cannot exist, so they yield 42704 or a notice."""
     kind, cascade = node["removeType"], node.get("behavior") == "DROP_CASCADE"
-    if kind in _OF_TABLES:
+    if kind in _PART_HANDLERS:
         with skipping(ddl, node):
-            await _OF_TABLES[kind](ddl, node)
+            await _PART_HANDLERS[kind](ddl, node)
     elif kind == "OBJECT_INDEX":
         indexes = dropped_indexes(ddl, node)
         await drop_indexes(ddl, indexes, cascade=cascade)
         for index in indexes:
-            await drop_users_of_index(ddl, index, cascade=cascade)
+            await drop_index_dependents(ddl, index, cascade=cascade)
     elif kind in KINDS or kind in _NON_RELATIONS:
         plan = _plan_of(ddl, node)
         names = [_described(ddl, found) for found in plan.descriptors()]
@@ -121,7 +121,7 @@ def _plan_of(ddl: Ddl, node: Node) -> DropPlan:
         for relation in _relations(ddl, node):
             assert not isinstance(relation, (IndexRelation, VirtualTable)), "kinds are checked"
             if isinstance(relation, Sequence) and relation.identity and relation.owned_by is not None:
-                raise _required(ddl, relation)
+                raise _identity_sequence_error(ddl, relation)
             plan.add(relation)
     else:
         for item in node["objects"]:
@@ -154,10 +154,10 @@ def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
     return found
 
 
-async def drop_users_of_index(ddl: Ddl, index: IndexRelation, *, cascade: bool) -> None:
+async def drop_index_dependents(ddl: Ddl, index: IndexRelation, *, cascade: bool) -> None:
     """Drop the definitions that reference an index through a regclass constant. Raises: 2BP01."""
     what = f"index {index.name}"
-    await drop_users(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
+    await drop_dependents(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
 
 
 def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relation | None:
@@ -172,14 +172,14 @@ def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relatio
         ddl.skip_missing(text, "42704" if kind == "OBJECT_INDEX" else "42P01", missing_ok=missing_ok)
         return None
     if isinstance(found, VirtualTable):
-        raise system_catalog(found)
+        raise system_catalog_error(found)
     if not is_of_kind(found, kind):
         raise _wrong_kind(found, word)
     return found
 
 
-def _wrong_kind(found: Relation, wanted: str) -> QueryError:
-    error = refuse_kind(found, wanted)
+def _wrong_kind(found: Relation, expected: str) -> QueryError:
+    error = wrong_kind_error(found, expected)
     actual = "index" if isinstance(found, IndexRelation) else type(found).__name__.lower()
     if isinstance(found, Table) and found.query is not None:
         actual = "materialized view"
@@ -187,15 +187,15 @@ def _wrong_kind(found: Relation, wanted: str) -> QueryError:
     return error
 
 
-def _required(ddl: Ddl, sequence: Sequence) -> QueryError:
+def _identity_sequence_error(ddl: Ddl, sequence: Sequence) -> QueryError:
     assert sequence.owned_by is not None, "an identity sequence has a column"
     table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence is dropped with its table
     column = next(c for c in table.columns if c.id == sequence.owned_by[1])
-    place = f"column {column.name} of {describe(ddl, table)}"
+    column_label = f"column {column.name} of {describe(ddl, table)}"
     return QueryError(
-        f"cannot drop sequence {visible_name(ddl, sequence)} because {place} requires it",
+        f"cannot drop sequence {visible_name(ddl, sequence)} because {column_label} requires it",
         "2BP01",
-        hint=f"You can drop {place} instead.",
+        hint=f"You can drop {column_label} instead.",
     )
 
 
@@ -210,7 +210,7 @@ def _non_relation(ddl: Ddl, node: Node, item: Node) -> Descriptor | None:
         return _schema(ddl, item["String"]["sval"], missing_ok=missing_ok)
     if kind == "OBJECT_EXTENSION":
         return _extension(ddl, item["String"]["sval"], missing_ok=missing_ok)
-    return dropped_type(ddl, item["TypeName"], domain=kind == "OBJECT_DOMAIN", missing_ok=missing_ok)
+    return find_type_to_drop(ddl, item["TypeName"], domain=kind == "OBJECT_DOMAIN", missing_ok=missing_ok)
 
 
 def _schema(ddl: Ddl, name: str, *, missing_ok: bool) -> Schema | None:
@@ -249,14 +249,14 @@ async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> No
         await _carry_out(ddl, plan, what, cascade=cascade)
 
 
-async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
+async def drop_dependents(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
     """Drop the dependents of `plan.parts`: operators, constraints or attributes that the caller removes itself.
 
     The caller has checked the privileges on those objects. Raises: 2BP01.
     """
-    users = DropPlan(parts=plan.parts)
-    Dependents(ddl, users).expand()
-    if plan.reports or users.reports or users.members:
+    dependents = DropPlan(parts=plan.parts)
+    Dependents(ddl, dependents).expand()
+    if plan.reports or dependents.reports or dependents.members:
         with ddl.permitted():
             await _carry_out(ddl, plan, what, cascade=cascade)
 
@@ -268,8 +268,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         plan.routines[routine.id] = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)
     for relation in list(plan.relations.values()):
         # Lock the parent first: a transaction that holds its lock may lock the partition next.
-        for whole in _partitioned_above(ddl, [relation]):
-            await ddl.lock_exclusively(whole)
+        for ancestor in _partition_parents(ddl, [relation]):
+            await ddl.lock_exclusively(ancestor)
         plan.relations[relation.id] = await ddl.lock_exclusively(relation)
     for named in list(plan.types.values()):
         plan.types[named.id] = await ddl.lock_type(named, TableLockMode.ACCESS_EXCLUSIVE)
@@ -285,27 +285,27 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     affected |= {table.id: table for table, _ in (*plan.defaults.values(), *plan.triggers.values())}
     affected |= {table.id: table for table, _ in (*plan.columns.values(), *plan.policies.values())}
     affected |= {relation.id: relation for relation, _ in plan.rules.values()}
-    above = _partitioned_above(ddl, plan.relations.values())
-    affected |= {table.id: table for table in above if table.id not in plan.relations}
+    ancestors = _partition_parents(ddl, plan.relations.values())
+    affected |= {table.id: table for table in ancestors if table.id not in plan.relations}
     for other in [*plan.relations.values(), *affected.values()]:
         await ddl.lock_exclusively(other)
     for parent in [table for relation in plan.relations.values() for table in _parents(ddl, relation)]:
         await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # readers of the children lock them directly
-    for gone in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values(), *plan.members.values()):
-        await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
+    for dropped in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values(), *plan.members.values()):
+        await ddl.lock_type(dropped, TableLockMode.ACCESS_EXCLUSIVE)
     if ddl.may_repeat and ddl.catalog is not expanded:  # the locks' previous holders may have added dependents
         raise OutdatedError
     owners = [relation for relation in plan.relations.values() if isinstance(relation, Table)]
-    forgotten = [key for owner in owners for key in owner.foreign_keys]
-    forgotten += [key for _, key in plan.foreign_keys.values()]
-    for target in filter(None, map(ddl.catalog.table_by_id, (key.target for key in forgotten))):
+    dropped_keys = [key for owner in owners for key in owner.foreign_keys]
+    dropped_keys += [key for _, key in plan.foreign_keys.values()]
+    for target in filter(None, map(ddl.catalog.table_by_id, (key.target for key in dropped_keys))):
         await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # exclude concurrent DDL
     for table, column in plan.columns.values():
-        left = ddl.catalog.table_by_id(table.id)
+        survivor = ddl.catalog.table_by_id(table.id)
         if (
-            left is not None and column.type_oid in ROW_OIDS
+            survivor is not None and column.type_oid in ROW_OIDS
         ):  # do this first: the expressions cannot be bound once the row type's table is dropped
-            await remove_uses(ddl, left, column)
+            await remove_uses(ddl, survivor, column)
     check_no_slots(plan.objects.values())
     await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
     for publication, table_id in plan.row_filters.values():
@@ -315,17 +315,17 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     await drop_operators_in(ddl, plan.schemas)
     await drop_casts_of(ddl, list(plan.types.values()))
     for table, index in plan.indexes.values():
-        left = ddl.catalog.table_by_id(table.id)
-        if left is not None and index in left.indexes:
-            await remove_index(ddl, left, index)
+        survivor = ddl.catalog.table_by_id(table.id)
+        if survivor is not None and index in survivor.indexes:
+            await remove_index(ddl, survivor, index)
     for table, column in plan.columns.values():
-        left = ddl.catalog.table_by_id(table.id)
-        if left is not None:
-            await remove_column(ddl, left, column)
+        survivor = ddl.catalog.table_by_id(table.id)
+        if survivor is not None:
+            await remove_column(ddl, survivor, column)
     await ddl.remove(*plan.types.values(), *plan.extensions.values(), *plan.objects.values())
 
 
-def _partitioned_above(ddl: Ddl, relations: Iterable[StoredRelation]) -> list[Table]:
+def _partition_parents(ddl: Ddl, relations: Iterable[StoredRelation]) -> list[Table]:
     """The direct parents of those relations that are partitions."""
     bounds = [relation.bound for relation in relations if isinstance(relation, Table) and relation.bound]
     return [table for bound in bounds if (table := ddl.catalog.table_by_id(bound.parent)) is not None]
@@ -349,11 +349,11 @@ async def remove(ddl: Ddl, plan: DropPlan) -> None:
         if members != family.members:
             changes.append(ddl.change(replace(family, members=members, version=family.version + 1)))
     database = ddl.catalog.database
-    kept = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
-    if kept != database.default_acls:
-        changes.append(ddl.change(replace(database, default_acls=kept)))
+    remaining_acls = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
+    if remaining_acls != database.default_acls:
+        changes.append(ddl.change(replace(database, default_acls=remaining_acls)))
     for relation in plan.relations.values():
-        await _forget_storage(ddl, relation)
+        await _schedule_storage_removal(ddl, relation)
     await ddl.apply(changes)
 
 
@@ -386,32 +386,32 @@ def _survivors(ddl: Ddl, plan: DropPlan) -> list[Table | View]:
         take_out(table.id, "policies", policy.oid)
     for relation, rule in plan.rules.values():
         take_out(relation.id, "rules", rule.oid)
-    for gone_table in plan.relations.values():
-        bound = gone_table.bound if isinstance(gone_table, Table) else None
+    for dropped_table in plan.relations.values():
+        bound = dropped_table.bound if isinstance(dropped_table, Table) else None
         parent = None if bound is None else left(bound.parent)
         if parent is not None:
-            partitions = tuple(oid for oid in parent.partitions if oid != gone_table.id)
+            partitions = tuple(oid for oid in parent.partitions if oid != dropped_table.id)
             changed[parent.id] = replace(parent, partitions=partitions)
-        for above in _parents(ddl, gone_table):
-            heir = left(above.id)
+        for parent_table in _parents(ddl, dropped_table):
+            heir = left(parent_table.id)
             if heir is not None and heir.inheritance is not None:
-                children = tuple(oid for oid in heir.inheritance.children if oid != gone_table.id)
-                changed[heir.id] = with_place(heir, replace(heir.inheritance, children=children))
+                children = tuple(oid for oid in heir.inheritance.children if oid != dropped_table.id)
+                changed[heir.id] = with_inheritance(heir, replace(heir.inheritance, children=children))
     gone = [key for relation in plan.relations.values() if isinstance(relation, Table) for key in relation.foreign_keys]
     gone += [key for _, key in plan.foreign_keys.values()]
     for oid in dict.fromkeys(key.target for key in gone):
         target = left(oid)
         if target is not None:
-            still = tuple(o for o in target.referenced_by if any(k.target == oid for k in _foreign_keys(left(o))))
-            if still != target.referenced_by:
-                changed[oid] = replace(target, referenced_by=still)
+            referrers = tuple(o for o in target.referenced_by if any(k.target == oid for k in _foreign_keys(left(o))))
+            if referrers != target.referenced_by:
+                changed[oid] = replace(target, referenced_by=referrers)
     return [replace(table, version=table.version + 1) for table in changed.values()]
 
 
 def _parents(ddl: Ddl, relation: StoredRelation) -> list[Table]:
     """The tables that a relation inherits from."""
-    place = relation.inheritance if isinstance(relation, Table) else None
-    found = map(ddl.catalog.table_by_id, () if place is None else place.parents)
+    inheritance = relation.inheritance if isinstance(relation, Table) else None
+    found = map(ddl.catalog.table_by_id, () if inheritance is None else inheritance.parents)
     return [parent for parent in found if parent is not None]
 
 
@@ -419,7 +419,7 @@ def _foreign_keys(table: Table | None) -> tuple[ForeignKey, ...]:
     return () if table is None else table.foreign_keys
 
 
-async def _forget_storage(ddl: Ddl, relation: StoredRelation) -> None:
+async def _schedule_storage_removal(ddl: Ddl, relation: StoredRelation) -> None:
     """Arrange for a relation's rows and sequence position to be deleted when the transaction commits."""
     if isinstance(relation, Table):
         await refuse_in_use(ddl, relation, "DROP TABLE")

@@ -61,8 +61,8 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
     if kind in ("DATABASE", "EXTENSION", "INDEX", "PUBLICATION", "ROLE", "STATISTIC_EXT", "SUBSCRIPTION", "TABLESPACE"):
         raise QueryError("cannot add an object of this type to an extension", "42P17")
     extension = await altered_extension(ddl, node["extname"], TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    member = await _locked(ddl, await _find(ddl, node["objtype"], node["object"]))
-    holder, what = members.extension_with(ddl.catalog, member), describe_member(ddl, member)
+    member = await _lock_member(ddl, await _find(ddl, node["objtype"], node["object"]))
+    holder, what = members.owning_extension(ddl.catalog, member), describe_member(ddl, member)
     if node["action"] < 0:
         if holder is None or holder.id != extension.id:
             raise QueryError(f'{what} is not a member of extension "{extension.name}"', "55000")
@@ -85,7 +85,7 @@ async def _find(ddl: Ddl, kind: str, target: Node) -> object:
     if kind in names.KINDS:
         relation = names.find_dotted(ddl, names.strings(target["List"]["items"]))
         if not names.is_of_kind(relation, kind):
-            raise names.refuse_kind(relation, names.WORDS[kind])
+            raise names.wrong_kind_error(relation, names.WORDS[kind])
         return relation
     if kind in named_objects.KINDS:
         return object_named(ddl.catalog, named_objects.KINDS[kind], named_objects.name_parts(target), ddl.search_path)
@@ -104,7 +104,7 @@ async def _find(ddl: Ddl, kind: str, target: Node) -> object:
     raise unsupported(f"ALTER EXTENSION ... ADD or DROP {names.sql_words(kind)}")
 
 
-async def _locked(ddl: Ddl, found: object) -> Member:
+async def _lock_member(ddl: Ddl, found: object) -> Member:
     """Check that the user owns an object, and lock it against a concurrent DROP or ALTER EXTENSION ... ADD."""
     if not isinstance(found, Member) or (oid_of(found) < FIRST_USER_OID and oid_of(found) != PUBLIC_SCHEMA):
         raise unsupported("ALTER EXTENSION with a built-in object")
@@ -137,7 +137,7 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
         if member.schema_id != old.id:
             detail = f'{describe_member(ddl, member)} is not in the extension\'s schema "{old.name}"'
             raise QueryError(f'extension "{name}" does not support SET SCHEMA', "0A000", detail=detail)
-        _check_free(ddl, member, schema)
+        _check_name_conflicts(ddl, member, schema)
         if isinstance(member, Table):
             moved.update((one.id, one) for one in ddl.catalog.sequences_of(member))
     described = [one for one in moved.values() if isinstance(one, Described)]
@@ -153,7 +153,7 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
 def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
     name = extension.name
     if ddl.ctx.access is not None and extension.from_files:
-        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
+        ownership.check_create_in_schema(ddl.ctx.access, ddl.catalog, schema.id)
     if schema.id in extension.members:
         message = f'cannot move extension "{name}" into schema "{schema.name}"'
         raise QueryError(f"{message} because the extension contains the schema", "55000")
@@ -167,7 +167,7 @@ def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
             raise QueryError(message, "0A000", detail=f'Extension "{other.name}" names it in no_relocate.')
 
 
-def _check_free(ddl: Ddl, member: Member, schema: Schema) -> None:
+def _check_name_conflicts(ddl: Ddl, member: Member, schema: Schema) -> None:
     """Reject the name conflicts that `Ddl.apply` does not detect."""
     if isinstance(member, StoredRelation):
         if ddl.catalog.relation_in(schema, member.name) is not None:

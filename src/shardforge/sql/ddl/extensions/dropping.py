@@ -12,7 +12,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.dependencies import Dependents
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.extensions.guards import check_droppable, describe_member
-from shardforge.sql.extensions.members import Described, Member, extension_with, members_of, objects_in
+from shardforge.sql.extensions.members import Described, Member, members_of, objects_in, owning_extension
 
 
 async def with_dependents(ddl: Ddl, named: DropPlan, what: str) -> DropPlan:
@@ -28,7 +28,7 @@ async def with_dependents(ddl: Ddl, named: DropPlan, what: str) -> DropPlan:
             silent.update(describe_member(ddl, part) for part in await _add(ddl, named, extension))
         plan = DropPlan(*(copy(getattr(named, field.name)) for field in fields(named)))
         Dependents(ddl, plan).expand()
-        causes = _reached(ddl, plan, named)
+        causes = _extensions_reached(ddl, plan, named)
         if not causes:
             plan.reports = [report for report in plan.reports if report[0] not in silent]
             return plan
@@ -36,12 +36,12 @@ async def with_dependents(ddl: Ddl, named: DropPlan, what: str) -> DropPlan:
         named.reports += [(f"extension {extension.name}", because.get(cause, what)) for extension, cause in causes]
 
 
-def _reached(ddl: Ddl, plan: DropPlan, named: DropPlan) -> list[tuple[Extension, str]]:
+def _extensions_reached(ddl: Ddl, plan: DropPlan, named: DropPlan) -> list[tuple[Extension, str]]:
     """The additional extensions that a plan reaches, each with a description of the object that leads to it."""
     found = {oid: (one, f"extension {one.name}") for oid, one in plan.extensions.items()}
     for descriptor in plan.descriptors():
         for member in objects_in(descriptor).values():
-            holder = extension_with(ddl.catalog, member)
+            holder = owning_extension(ddl.catalog, member)
             if holder is not None and holder.id not in found and holder.id != ddl.ctx.installing:
                 found[holder.id] = holder, describe_member(ddl, member)
     return [item for oid, item in found.items() if oid not in named.extensions]
@@ -75,9 +75,9 @@ async def locked_members(ddl: Ddl, extension: Extension) -> list[Member]:
 
 async def drop_parts_of(ddl: Ddl, plan: DropPlan) -> None:
     """Drop the operators and casts of the plan's extensions that are stored with surviving functions."""
-    gone = {oid for extension in plan.extensions.values() for oid in extension.members}
-    for routine in ddl.catalog.routines.called() if gone else ():
-        if not gone.isdisjoint(objects_in(routine)):
-            operators = tuple(one for one in routine.operators if one.oid not in gone)
-            casts = tuple(one for one in routine.casts if one.oid not in gone)
+    member_oids = {oid for extension in plan.extensions.values() for oid in extension.members}
+    for routine in ddl.catalog.routines.called() if member_oids else ():
+        if not member_oids.isdisjoint(objects_in(routine)):
+            operators = tuple(one for one in routine.operators if one.oid not in member_oids)
+            casts = tuple(one for one in routine.casts if one.oid not in member_oids)
             await ddl.revise(routine, operators=operators, casts=casts)

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.typenames import cast_name
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.descriptions import describe, describe_operator
-from shardforge.sql.extensions.members import Member, extension_with
+from shardforge.sql.extensions.members import Member, owning_extension
 
 
 def describe_member(ddl: Ddl, member: Member) -> str:
@@ -28,9 +28,9 @@ def describe_member(ddl: Ddl, member: Member) -> str:
 
 def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] = ()) -> None:
     """Raise 2BP01 if any of the objects belongs to an extension that is not in `dropped`."""
-    free = {ddl.ctx.installing, *dropped}
+    allowed = {ddl.ctx.installing, *dropped}
     for found in objects:
-        if isinstance(found, Member) and (holder := extension_with(ddl.catalog, found)) and holder.id not in free:
+        if isinstance(found, Member) and (holder := owning_extension(ddl.catalog, found)) and holder.id not in allowed:
             raise QueryError(
                 f"cannot drop {describe_member(ddl, found)} because extension {holder.name} requires it",
                 "2BP01",
@@ -41,7 +41,7 @@ def check_droppable(ddl: Ddl, objects: Iterable[object], dropped: Iterable[int] 
 def check_reusable(ddl: Ddl, found: object) -> None:
     """Raise 55000 if OR REPLACE or IF NOT EXISTS in a script finds a non-member, which any user could have created."""
     extension = ddl.catalog.extensions.get(ddl.ctx.installing)
-    if extension is not None and isinstance(found, Member) and extension_with(ddl.catalog, found) is not extension:
+    if extension is not None and isinstance(found, Member) and owning_extension(ddl.catalog, found) is not extension:
         raise QueryError(
             f'{describe_member(ddl, found)} is not a member of extension "{extension.name}"',
             "55000",

@@ -70,8 +70,8 @@ def _options(node: Node) -> dict[str, str]:
     return {name: value.get("String", {}).get("sval", "") for name, value in given.items()}
 
 
-def _version(package: Package, wanted: str | None) -> str:
-    version = package.control.default_version if wanted is None else wanted
+def _version(package: Package, requested_version: str | None) -> str:
+    version = package.control.default_version if requested_version is None else requested_version
     if version is None:
         raise QueryError("version to install must be specified", "22023")
     check_name(version, of_version=True)
@@ -92,10 +92,10 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
     return "CREATE EXTENSION"
 
 
-async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) -> None:
+async def _create(ddl: Ddl, name: str, requested_version: str | None, request: _Request) -> None:
     check_extension(name, ddl.catalog.database)
     package, from_files = await ddl.ctx.extensions.package(name), name not in built_in.packages()
-    version = _version(package, wanted)
+    version = _version(package, requested_version)
     scripts = package.installations().get(version)
     if scripts is None:
         message = f'extension "{name}" has no installation script nor update path for version "{version}"'
@@ -107,7 +107,7 @@ async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) ->
     for row in pgdata.extension_types():
         if pgdata.extension_of(row.oid) == name and ddl.catalog.user_type(schema.name, row.typname):
             raise QueryError(f'type "{row.typname}" already exists', "42710")
-    await _require(ddl, name, control, request)  # first, so that required extensions get lower oids
+    await _ensure_required(ddl, name, control, request)  # first, so that required extensions get lower oids
     extension = Extension(await ddl.new_oid(), name, schema.id, version, ddl.owner, control.comment)
     if from_files:
         extension = replace(extension, from_files=True, relocatable=control.relocatable)
@@ -148,7 +148,7 @@ async def _schema(ddl: Ddl, name: str, control: Control, request: _Request) -> S
     return ddl.catalog.schema_by_name(control.schema) or await new_schema(ddl, control.schema, ddl.owner)
 
 
-async def _require(ddl: Ddl, name: str, control: Control, request: _Request) -> None:
+async def _ensure_required(ddl: Ddl, name: str, control: Control, request: _Request) -> None:
     """Ensure that the required extensions are installed, and lock them against DROP. Raises: 42704, 42P19."""
     for required in control.requires:
         if not is_installed(ddl, required):
@@ -167,7 +167,7 @@ async def _require(ddl: Ddl, name: str, control: Control, request: _Request) -> 
 async def _run(ddl: Ddl, extension: Extension, package: Package, script: Script, request: _Request) -> Extension:
     """Run one script and return the extension's resulting descriptor."""
     name, control = extension.name, package.control_of(script[-1])
-    await _require(ddl, name, control, request)
+    await _ensure_required(ddl, name, control, request)
     role = _acting_role(ddl, extension, control, "create" if len(script) == 1 else "update")
     if extension.from_files:
         extension = replace(extension, requires=control.requires, no_relocate=control.no_relocate)

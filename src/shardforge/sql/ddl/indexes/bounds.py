@@ -13,8 +13,8 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionColumn, overlapping
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.tables.partitions import bound_of, check_rows, lock_whole
-from shardforge.sql.ddl.tables.text_orders import with_new_records
+from shardforge.sql.ddl.tables.partitions import bound_of, check_rows, lock_with_partitions
+from shardforge.sql.ddl.tables.text_orders import with_current_key_metadata
 from shardforge.sql.parse import parse
 from shardforge.sql.types.collation.orders import is_current, recorded, unrecorded, without_digest
 
@@ -30,8 +30,8 @@ async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
         if bound is not None and not bound.default:
             [statement] = parse(f"CREATE TABLE part PARTITION OF whole {bound.text}")
             with ddl.ctx.as_owner(table):  # parsing a row or array may run domain constraints
-                made = await bound_of(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
-            bound = replace(bound, lower=made.lower, upper=made.upper, keys=made.keys)
+                encoded = await bound_of(ddl, table, partition.name, statement.node["CreateStmt"]["partbound"])
+            bound = replace(bound, lower=encoded.lower, upper=encoded.upper, keys=encoded.keys)
         found.append(replace(partition, bound=bound))
     return found
 
@@ -47,15 +47,15 @@ async def renew_bounds(ddl: Ddl, known: Table) -> None:
 
     Moves no rows. Raises: 42P17; 23514 if a row would have to move.
     """
-    table = await lock_whole(ddl, known)
+    table = await lock_with_partitions(ddl, known)
     assert table.partitioning is not None, "only called for partitioned tables"
     partitioning = replace(table.partitioning, columns=tuple(map(_renewed, table.partitioning.columns)))
-    partitioning = with_new_records(ddl, table, partitioning)
+    partitioning = with_current_key_metadata(ddl, table, partitioning)
     table = replace(table, partitioning=partitioning, version=table.version + 1)
     partitions = await with_new_bounds(ddl, table)
     bounds = [(one.name, one.bound) for one in partitions if one.bound is not None]
-    for place, (name, bound) in enumerate(bounds):
-        if clash := overlapping(partitioning, bound, bounds[:place]):
+    for position, (name, bound) in enumerate(bounds):
+        if clash := overlapping(partitioning, bound, bounds[:position]):
             raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     await ddl.put(table, *(replace(one, version=one.version + 1) for one in partitions))
     with ddl.ctx.as_owner(table):  # other levels of the hierarchy may have other owners

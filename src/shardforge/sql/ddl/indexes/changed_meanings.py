@@ -66,13 +66,13 @@ async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
     The routines and the tables are locked, so that no index that calls the routines can be created concurrently.
     """
     reached: set[int] = set()
-    waiting = sorted(routines)
-    while waiting:
-        oid = waiting.pop()
+    pending = sorted(routines)
+    while pending:
+        oid = pending.pop()
         if oid not in reached and (known := ddl.catalog.routines.get(oid)) is not None:
             reached.add(oid)
             await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # DDL that adds a call must lock it
-            waiting += [other.id for other in ReverseIndex(ddl.catalog).signatures(oid)]
+            pending += [other.id for other in ReverseIndex(ddl.catalog).signatures(oid)]
     tables = [user for user in ReverseIndex(ddl.catalog).relations(*reached) if isinstance(user, Table)]
     for table in tables:
         await ddl.acquire(ddl.change(table), TableLockMode.SHARE_UPDATE_EXCLUSIVE, table.name)
@@ -84,12 +84,12 @@ def _builds_row(ddl: Ddl, table: Table, text: str, row_types: set[int]) -> bool:
     if row_types.isdisjoint(types_named(text)):
         return False
     parts = list(walk.nodes(expressions.bind(ddl, table, text)))
-    taken = {id(part.arg) for part in parts if isinstance(part, tree.FieldSelect)}
-    made = (part for part in parts if isinstance(part, tree.RowExpr | tree.Const) and id(part) not in taken)
+    selected_from = {id(part.arg) for part in parts if isinstance(part, tree.FieldSelect)}
+    made = (part for part in parts if isinstance(part, tree.RowExpr | tree.Const) and id(part) not in selected_from)
     return any(part.type & ~1 in row_types for part in made)
 
 
-def _has_other_defaults(ddl: Ddl, table: Table, text: str, routines: set[int]) -> bool:
+def _uses_changed_default(ddl: Ddl, table: Table, text: str, routines: set[int]) -> bool:
     """Whether a call to one of these routines omits an argument whose default has changed."""
     if not routines or not routines_named(text):
         return False
@@ -101,7 +101,7 @@ def _check_partition_key(ddl: Ddl, table: Table, routines: set[int], row_types: 
     """Reject a change to the meaning of a partition key, because rows cannot be moved between partitions."""
     for part in () if table.partitioning is None else table.partitioning.columns:
         text = part.expression or ""
-        if _has_other_defaults(ddl, table, text, routines) or _builds_row(ddl, table, text, row_types):
+        if _uses_changed_default(ddl, table, text, routines) or _builds_row(ddl, table, text, row_types):
             raise QueryError(
                 f'cannot change the meaning of the partition key of table "{table.name}"',
                 "0A000",
@@ -111,7 +111,7 @@ def _check_partition_key(ddl: Ddl, table: Table, routines: set[int], row_types: 
 
 async def _refresh(ddl: Ddl, table: Table, index: Index, routines: set[int], row_types: set[int]) -> None:
     is_stale = any(
-        _has_other_defaults(ddl, table, text, routines)
+        _uses_changed_default(ddl, table, text, routines)
         or _builds_row(ddl, table, text, row_types)
         or (table.type_oid in row_types and has_whole_row(text))
         for text in index.texts

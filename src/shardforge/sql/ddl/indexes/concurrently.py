@@ -41,7 +41,7 @@ from shardforge.sql.ddl.backfill.by_rows import duplicate, entries_of, row_write
 from shardforge.sql.ddl.backfill.by_workers import fill_by_files
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.indexes.create_index import define_index
-from shardforge.sql.ddl.indexes.drop_index import check_droppable, release_unique
+from shardforge.sql.ddl.indexes.drop_index import check_droppable, drop_dependent_foreign_keys
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
@@ -49,8 +49,8 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 ROWS_A_BATCH: Final = limits.declare(__name__, "ROWS_A_BATCH", 200, small=3)
 """Rows per backfill transaction. Writers of these rows wait until it commits."""
 ATTEMPTS: Final = 100
-_AGAIN: Final = {"40001", "40P01"}  # serialization failure and deadlock, after which a batch is retried
-BESIDE_WRITERS: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
+_RETRYABLE_SQLSTATES: Final = {"40001", "40P01"}  # serialization failure and deadlock, after which a batch is retried
+CONCURRENT_DDL_LOCK: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
 
 
 class IndexId(NamedTuple):
@@ -60,13 +60,13 @@ class IndexId(NamedTuple):
     index_id: TableId
 
 
-async def locked(ddl: Ddl, which: IndexId, mode: TableLockMode = BESIDE_WRITERS) -> tuple[Table, Index] | None:
+async def locked(ddl: Ddl, index_id: IndexId, mode: TableLockMode = CONCURRENT_DDL_LOCK) -> tuple[Table, Index] | None:
     """Lock the table and return its latest descriptor and the index. Returns None if either was dropped."""
-    known = ddl.catalog.table_by_id(which.table_id)
+    known = ddl.catalog.table_by_id(index_id.table_id)
     if known is None:
         return None
     table = await ddl.lock(known, mode)
-    return next(((table, index) for index in table.indexes if index.id == which.index_id), None)
+    return next(((table, index) for index in table.indexes if index.id == index_id.index_id), None)
 
 
 async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
@@ -79,7 +79,7 @@ async def _set_state(ddl: Ddl, table: Table, index: Index, state: str) -> None:
 
 async def declare(ddl: Ddl, node: Node) -> IndexId | None:
     """Add the index in the delete_only state and return its id, or None if IF NOT EXISTS skips it."""
-    defined = await define_index(ddl, node, BESIDE_WRITERS)
+    defined = await define_index(ddl, node, CONCURRENT_DDL_LOCK)
     if defined is None:
         return None
     table, index = defined
@@ -89,18 +89,18 @@ async def declare(ddl: Ddl, node: Node) -> IndexId | None:
     return IndexId(table.id, index.id)
 
 
-async def start_writing(ddl: Ddl, which: IndexId) -> None:
+async def start_writing(ddl: Ddl, index_id: IndexId) -> None:
     """Advance a declared index to write_only, so that writers maintain it. Raises: 42P01."""
-    table, index = await _after_older_writers(ddl, which)
+    table, index = await _wait_for_older_writers(ddl, index_id)
     if index.state == "delete_only":
         await _set_state(ddl, table, index, "write_only")
 
 
-async def complete(ddl: Ddl, which: IndexId) -> None:
+async def complete(ddl: Ddl, index_id: IndexId) -> None:
     """Backfill the existing rows and make the index public. Raises: 23505, 42P01."""
-    table, index = await _after_older_writers(ddl, which)
+    table, index = await _wait_for_older_writers(ddl, index_id)
     if index.state == "delete_only":
-        raise _dropped()
+        raise _dropped_error()
     rows = max(0, int(ddl.catalog.statistics.rows_of(table)))
     progress = IndexProgress(ddl.catalog.database.name, table.id, index.id, rows)
     ddl.store.progress[ddl.ctx.session_id] = progress
@@ -113,16 +113,16 @@ async def complete(ddl: Ddl, which: IndexId) -> None:
     await _set_state(ddl, table, index, "public")
 
 
-async def _after_older_writers(ddl: Ddl, which: IndexId) -> tuple[Table, Index]:
+async def _wait_for_older_writers(ddl: Ddl, index_id: IndexId) -> tuple[Table, Index]:
     """Return the table and the index after waiting for writers that may have seen an older state."""
-    found = await locked(ddl, which)
+    found = await locked(ddl, index_id)
     if found is None:
-        raise _dropped()
+        raise _dropped_error()
     await ddl.outlast_writers(found[0])
     return found
 
 
-def _dropped() -> QueryError:
+def _dropped_error() -> QueryError:
     return QueryError("the index was dropped while it was being built", "42P01")
 
 
@@ -158,7 +158,7 @@ async def _fill_batch(
             await transaction.commit()
         except DatabaseError as error:
             await transaction.rollback()
-            if error.sqlstate not in _AGAIN or attempt == ATTEMPTS:
+            if error.sqlstate not in _RETRYABLE_SQLSTATES or attempt == ATTEMPTS:
                 raise
             attempt += 1
         except BaseException:
@@ -207,15 +207,15 @@ async def _write_entries(
 # ---- dropping ------------------------------------------------------------------------------------
 
 
-async def retire(ddl: Ddl, which: IndexId) -> bool:
+async def retire(ddl: Ddl, index_id: IndexId) -> bool:
     """Move an index one state closer to removal. Returns True once it is dropped. Raises: 2BP01."""
-    found = await locked(ddl, which)
+    found = await locked(ddl, index_id)
     if found is None:
         return True
     table, index = found
     if index.state == "public":
         check_droppable(ddl, table, index)
-        await release_unique(ddl, table, index, f"index {index.name}", cascade=False)
+        await drop_dependent_foreign_keys(ddl, table, index, f"index {index.name}", cascade=False)
         await _set_state(ddl, table, index, "write_only")
         return False
     if index.state == "write_only":
@@ -225,7 +225,7 @@ async def retire(ddl: Ddl, which: IndexId) -> bool:
     await ddl.outlast_writers(table)
     entries = entries_of(table, index)
     await ddl.mark_dropped(entries.table, entries.indexes)
-    kept = tuple(other for other in table.indexes if other.id != index.id)
+    remaining = tuple(other for other in table.indexes if other.id != index.id)
     with ddl.permitted():
-        await ddl.revise(table, indexes=kept)
+        await ddl.revise(table, indexes=remaining)
     return True

@@ -20,8 +20,8 @@ from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.indexes import NEAREST, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
-from shardforge.sql.catalog.object_names import refuse_own_class, require_method
-from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, type_taken
+from shardforge.sql.catalog.object_names import reject_user_class, require_method
+from shardforge.sql.catalog.operator_classes import class_input_type, class_named, class_of, default_class
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -39,11 +39,11 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.registry import format_type
 
-_SINGLE: Final = ("hash", "spgist", *NEAREST)
+_SINGLE_COLUMN_METHODS: Final = ("hash", "spgist", *NEAREST)
 """The access methods that allow only one column."""
-_IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
+_ORDERED_METHODS: Final = ("gist", "spgist", "brin", "bloom")
 """The access methods implemented as ordered indexes, unless their operator classes allow an inverted index."""
-_WITHOUT_EFFECT: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
+_INEFFECTIVE_CLASSES: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
 """The operator classes that are accepted but do not speed up any operator."""
 
 
@@ -103,8 +103,8 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     )
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
-    if method in _IN_ORDER:
-        check_kept(index)
+    if method in _ORDERED_METHODS:
+        check_column_mix(index)
     table = with_text_order(ddl, table, build.with_index(table, index))
     index = renewed(ddl, table, index)
     _report_limits(ddl, index)
@@ -115,7 +115,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
     """Send a notice for each kind of query that the index would speed up in PostgreSQL but does not here."""
     for part in index.columns:
         used = class_of(index.method, part)
-        if used is not None and (index.method, used.opcname) in _WITHOUT_EFFECT:
+        if used is not None and (index.method, used.opcname) in _INEFFECTIVE_CLASSES:
             message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
             ddl.notice(message, detail="Queries with these operators scan the table.")
     if index.method in ("brin", "bloom") and len(index.columns) > 1:
@@ -123,7 +123,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
         ddl.notice(message, detail="It is sorted by its columns in order. The other columns need separate indexes.")
 
 
-def check_kept(index: Index) -> None:
+def check_column_mix(index: Index) -> None:
     """Raise 0A000 unless the columns can all be stored in one inverted index, or all in one ordered index."""
     for part in index.columns:
         if not index.inverted:
@@ -140,7 +140,7 @@ def check_method(ddl: Ddl, node: Node) -> None:
         raise QueryError(f'access method "{method}" does not support unique indexes', "0A000")
     if method not in ("btree", "gist", "spgist") and node.get("indexIncludingParams"):
         raise QueryError(f'access method "{method}" does not support included columns', "0A000")
-    if method in _SINGLE and len(node["indexParams"]) > 1:
+    if method in _SINGLE_COLUMN_METHODS and len(node["indexParams"]) > 1:
         raise QueryError(f'access method "{method}" does not support multicolumn indexes', "0A000")
 
 
@@ -171,19 +171,19 @@ def index_part(
     else:
         column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
     names = strings(node.get("opclass", []))
-    refuse_own_class(ddl.catalog, method, names, ddl.search_path)
+    reject_user_class(ddl.catalog, method, names, ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
-    if may_cast and (taken := type_taken(method, names[-1] if names else "", type_oid, sources)) != type_oid:
+    if may_cast and (input_type := class_input_type(method, names[-1] if names else "", type_oid, sources)) != type_oid:
         value = expression or quote_identifier(column_of(table, column_id).name)
-        column_id, expression, type_oid = expressions.index_key(ddl, table, f"({value})::{format_type(taken, -1)}")
+        column_id, expression, type_oid = expressions.index_key(ddl, table, f"({value})::{format_type(input_type, -1)}")
     if method not in ("btree", "hash"):
         _check_unordered(method, node, type_oid, sources)
     else:
         build.require_order(type_oid, method)
     part = IndexColumn(column_id, expression, type_oid, descending, nulls_first)
     if "collation" in node:
-        wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
-        part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
+        requested = check_collation(ddl, {"collname": node["collation"]}, type_oid)
+        part = replace(part, collation="" if requested == collation_below(table, part) else requested or "default")
     elif expression is not None and collatable(type_oid):
         own, below = collation_of_stored(expression, table, expressions.environment(ddl)), collation_below(table, part)
         default = ddl.catalog.database.text_order
@@ -240,7 +240,7 @@ def included(table: Table, node: Node) -> int:
 async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
     """Rename an index. This also renames its constraint, because both are stored as one object."""
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    ddl.ensure_free(schema_of(ddl, table), name)
+    ddl.ensure_name_unused(schema_of(ddl, table), name)
     if found.index.constraint and name in table.constraint_names():
         raise build.duplicate_constraint(name, table.name)
     indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)

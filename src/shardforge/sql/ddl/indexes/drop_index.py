@@ -27,7 +27,7 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
         if index is None:
             raise QueryError(f'index "{item.index.name}" does not exist', "42704")
         check_droppable(ddl, table, index)
-        await release_unique(ddl, table, index, f"index {index.name}", cascade=cascade)
+        await drop_dependent_foreign_keys(ddl, table, index, f"index {index.name}", cascade=cascade)
         await remove_index(ddl, table, index)
         if table.partitions:
             from shardforge.sql.ddl.tables.partitions import pass_on  # that module imports this one
@@ -37,9 +37,9 @@ async def drop_indexes(ddl: Ddl, found: Iterable[IndexRelation], *, cascade: boo
 
 def check_droppable(ddl: Ddl, table: Table, index: Index) -> None:
     """Raises: 2BP01 for an index that belongs to a constraint, or to the index of a partitioned table."""
-    above = ddl.catalog.relation_by_id(index.parent) if index.parent else None
-    if above is not None:
-        owner = f"index {above.name}"
+    parent_index = ddl.catalog.relation_by_id(index.parent) if index.parent else None
+    if parent_index is not None:
+        owner = f"index {parent_index.name}"
     elif index.constraint:
         owner = f"constraint {index.name} on {describe(ddl, table)}"
     else:
@@ -48,12 +48,12 @@ def check_droppable(ddl: Ddl, table: Table, index: Index) -> None:
     raise QueryError(message, "2BP01", hint=f"You can drop {owner} instead.")
 
 
-async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
+async def drop_dependent_foreign_keys(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
     """Drop the foreign keys for which this is the only suitable unique index. Raises: 2BP01 under RESTRICT."""
     if not index.unique or index.predicate is not None or index.state != "public":
         return
     columns = tuple(part.column_id for part in index.columns)
-    twins = [
+    equivalents = [
         other
         for other in table.indexes
         if other.id != index.id
@@ -62,15 +62,15 @@ async def release_unique(ddl: Ddl, table: Table, index: Index, what: str, *, cas
         and other.predicate is None
         and sorted(part.column_id for part in other.columns) == sorted(columns)
     ]
-    if twins:
+    if equivalents:
         return
     plan = DropPlan()
     Dependents(ddl, plan).of_unique(table, columns, f"index {index.name}")
     settle(ddl, plan, what, cascade=cascade)
     for owner, key in plan.foreign_keys.values():
         current = await ddl.lock_exclusively(owner)
-        kept = tuple(k for k in current.foreign_keys if k.oid != key.oid)
-        changed = await ddl.revise(current, foreign_keys=kept)
+        remaining = tuple(k for k in current.foreign_keys if k.oid != key.oid)
+        changed = await ddl.revise(current, foreign_keys=remaining)
         await forget_reference(ddl, table.id, changed)
 
 
@@ -80,16 +80,16 @@ async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:
     if target is None or any(key.target == target_id for key in owner.foreign_keys):
         return
     target = await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    kept = tuple(oid for oid in target.referenced_by if oid != owner.id)
-    if kept != target.referenced_by:
-        await ddl.revise(target, referenced_by=kept)
+    remaining = tuple(oid for oid in target.referenced_by if oid != owner.id)
+    if remaining != target.referenced_by:
+        await ddl.revise(target, referenced_by=remaining)
 
 
 async def remove_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Remove the index from its table and schedule its entries for deletion."""
     current = ddl.existing_table(table.id)
-    kept = tuple(i for i in current.indexes if i.id != index.id)
-    changed = replace(current, indexes=kept, version=current.version + 1)
+    remaining = tuple(i for i in current.indexes if i.id != index.id)
+    changed = replace(current, indexes=remaining, version=current.version + 1)
     await ddl.mark_dropped(current, (index.number,))
     await ddl.put(changed)
     return changed

@@ -19,12 +19,12 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
-from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace, equality_positions, guard_of
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.ddl import expressions
-from shardforge.sql.ddl.backfill.by_rows import build_index, index_builder, index_writer, scan_rows
+from shardforge.sql.ddl.backfill.by_rows import build_index, index_error_viewer, index_writer, scan_rows
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.indexes.create_index import check_kept, check_method, included, index_part
+from shardforge.sql.ddl.indexes.create_index import check_column_mix, check_method, included, index_part
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import ExclusionDefinition
@@ -38,52 +38,52 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.operator_classes import families
 
-_OF_RANGES: Final = ("=", "&&", "-|-")
-_OF_SHAPES: Final = ("~=", "&&")
-_OF_OTHERS: Final = ("=", "<>", "&&")
+_RANGE_OPERATORS: Final = ("=", "&&", "-|-")
+_SHAPE_OPERATORS: Final = ("~=", "&&")
+_OTHER_OPERATORS: Final = ("=", "<>", "&&")
 
 
-async def with_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
+async def with_exclusion(ddl: Ddl, table: Table, definition: ExclusionDefinition) -> Table:
     """Return the table with the constraint's index added. Raises: 42710, 42P07, 42809, and CREATE INDEX errors."""
-    method = wanted.method
-    elements = [element for element, _ in wanted.elements]
-    check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": wanted.include})
+    method = definition.method
+    elements = [element for element, _ in definition.elements]
+    check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": definition.include})
     parts = tuple(index_part(ddl, table, element, method) for element in elements)
     operators = tuple(
-        _operator(ddl, part, names, method) for part, (_, names) in zip(parts, wanted.elements, strict=True)
+        _operator(ddl, part, names, method) for part, (_, names) in zip(parts, definition.elements, strict=True)
     )
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
-    if wanted.name is not None:
-        if wanted.name in table.constraint_names():
-            raise build.duplicate_constraint(wanted.name, table.name)
-        if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
-            raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
-    include = tuple(included(table, item["IndexElem"]) for item in wanted.include)
+    if definition.name is not None:
+        if definition.name in table.constraint_names():
+            raise build.duplicate_constraint(definition.name, table.name)
+        if definition.name in taken or ddl.catalog.relation_in(schema, definition.name) is not None:
+            raise QueryError(f'relation "{definition.name}" already exists', "42P07")
+    include = tuple(included(table, item["IndexElem"]) for item in definition.include)
     oid = TableId(await ddl.new_oid())
     index = Index(
         id=oid,
-        name=wanted.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl", include), taken),
+        name=definition.name or ddl.free_name(schema, index_names(ddl.catalog, table, parts, "excl", include), taken),
         number=oid,
         columns=parts,
-        predicate=None if wanted.predicate is None else expressions.predicate(ddl, table, wanted.predicate),
+        predicate=None if definition.predicate is None else expressions.predicate(ddl, table, definition.predicate),
         constraint=True,
         constraint_oid=await ddl.new_oid(),
         include=include,
         method=method,
-        options=kept(read_options(wanted.options, index=True)),
-        deferrable=wanted.deferrable,
-        initially_deferred=wanted.initially_deferred,
+        options=kept(read_options(definition.options, index=True)),
+        deferrable=definition.deferrable,
+        initially_deferred=definition.initially_deferred,
         exclusion=operators,
     )
     if method in ("gist", "spgist"):
-        check_kept(index)
+        check_column_mix(index)
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
     return build.with_index(table, renewed(ddl, table, index))
 
 
-def operators_again(ddl: Ddl, index: Index) -> tuple[int, ...]:
+def reresolve_operators(ddl: Ddl, index: Index) -> tuple[int, ...]:
     """Resolve an index's exclusion operators by name again after its column types changed. Raises: 42883, 42809."""
     rows = filter(None, map(operator_by_oid, index.exclusion))
     pairs = zip(index.columns, rows, strict=False)
@@ -93,9 +93,9 @@ def operators_again(ddl: Ddl, index: Index) -> tuple[int, ...]:
 def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
     """Resolve and validate the exclusion operator of one column. Raises: 42883, 42809."""
     found = resolve_operator(names[-1], part.type_oid, part.type_oid)
-    shown = format_type(part.type_oid, None)
+    type_name = format_type(part.type_oid, None)
     if not isinstance(found, OperatorRow):
-        raise QueryError(f"operator does not exist: {shown} {names[-1]} {shown}", "42883")
+        raise QueryError(f"operator does not exist: {type_name} {names[-1]} {type_name}", "42883")
     name = f"{found.oprname}({format_type(found.oprleft, None)},{format_type(found.oprright, None)})"
     if found.oprcom != found.oid:
         detail = "Only commutative operators can be used in exclusion constraints."
@@ -115,13 +115,13 @@ def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int
 def _members(type_oid: int) -> tuple[str, ...]:
     """The commutative operators in the GiST operator classes for a type."""
     if subtype_of(type_oid) or range_of(type_oid):
-        return _OF_RANGES
-    return _OF_SHAPES if is_shape(type_oid) else _OF_OTHERS
+        return _RANGE_OPERATORS
+    return _SHAPE_OPERATORS if is_shape(type_oid) else _OTHER_OPERATORS
 
 
-async def add_exclusion(ddl: Ddl, table: Table, wanted: ExclusionDefinition) -> Table:
+async def add_exclusion(ddl: Ddl, table: Table, definition: ExclusionDefinition) -> Table:
     """Add an exclusion constraint and validate it against the existing rows."""
-    table = await with_exclusion(ddl, table, wanted)
+    table = await with_exclusion(ddl, table, definition)
     return await build_exclusion(ddl, table, table.indexes[-1])
 
 
@@ -141,13 +141,13 @@ async def verify_exclusion(ddl: Ddl, table: Table, index: Index) -> None:
 async def _compare_rows(ddl: Ddl, table: Table, index: Index) -> None:
     entries = index_writer(ddl, table, index)
     comparison, guard = Comparison(entries), IndexSpace(table, guard_of(index))
-    places, context = equal_places(index), ddl.ctx.execution
+    positions, context = equality_positions(index), ddl.ctx.execution
     groups: MutableMapping[bytes, list[Sequence[Any]]] = {}
     async for chunk in scan_rows(ddl, table):
         for _, row in chunk:
             values = entries.values(row, context)
             if None not in values and entries.entries(row, context):
-                key = guard.unique_key([values[place] for place in places], entries.shard(row))
+                key = guard.unique_key([values[position] for position in positions], entries.shard(row))
                 groups.setdefault(key, []).append(values)
         groups = roomy(groups)
     for rows in each(groups.values()):
@@ -157,7 +157,7 @@ async def _compare_rows(ddl: Ddl, table: Table, index: Index) -> None:
                 raise QueryError(
                     f'could not create exclusion constraint "{index.name}"',
                     "23P01",
-                    detail=conflict_detail(index_builder(ddl, table), table, index, one, other, is_build=True),
+                    detail=conflict_detail(index_error_viewer(ddl, table), table, index, one, other, is_build=True),
                     schema=schema_of(ddl, table).name,
                     table=table.name,
                     constraint=index.name,

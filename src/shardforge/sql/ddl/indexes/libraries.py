@@ -35,20 +35,20 @@ from shardforge.sql.catalog.sharing.libraries import (
 from shardforge.sql.ddl.backfill.by_rows import index_writer, scan_rows
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.bounds import with_new_bounds
-from shardforge.sql.ddl.indexes.concurrently import BESIDE_WRITERS
+from shardforge.sql.ddl.indexes.concurrently import CONCURRENT_DDL_LOCK
 from shardforge.sql.ddl.tables.table_builder import replace_index
-from shardforge.sql.ddl.tables.text_orders import computing_orders
+from shardforge.sql.ddl.tables.text_orders import expression_orders
 from shardforge.sql.types.collation import icu
-from shardforge.sql.types.collation.orders import digest_by, is_available, lacks_digest, was_of_system
+from shardforge.sql.types.collation.orders import is_available, lacks_digest, library_digest, was_of_system
 from shardforge.txn.coordinator import Isolation, Transaction
 
-_BY_UNKNOWN: Final = ("0:und",)
+_UNKNOWN_LIBRARY: Final = ("0:und",)
 """A library version that does not exist, recorded for an index whose entries do not match the current library."""
 
 
 async def record_libraries(ddl: Ddl, known: Table) -> Table:
     """Store the digests of the matching libraries. Keys that match no library on this node remain unchecked."""
-    before = table = await ddl.lock(known, BESIDE_WRITERS)
+    before = table = await ddl.lock(known, CONCURRENT_DDL_LOCK)
     for index in stored_indexes(before):  # primary index first, because the others contain its keys
         table = replace_index(table, await _checked_index(ddl, table, index))
     if has_unchecked_bounds(table):
@@ -65,7 +65,7 @@ def _with_digests[Part: IndexColumn | PartitionColumn](
     tried: list[list[str]] = []
     for library in icu.libraries():
         digests = [
-            digest_by(order, library) if lacks_digest(order) else part.digest
+            library_digest(order, library) if lacks_digest(order) else part.digest
             for part, order in zip(parts, orders, strict=True)
         ]
         if digests not in tried and all(digests[place] for place, order in enumerate(orders) if lacks_digest(order)):
@@ -74,16 +74,16 @@ def _with_digests[Part: IndexColumn | PartitionColumn](
 
 
 async def _checked_index(ddl: Ddl, table: Table, index: Index) -> Index:
-    is_in_doubt = False
+    needs_check = False
     if has_unchecked_expressions(table, index):
-        orders = computing_orders(ddl, table, index)
-        is_in_doubt = any(map(was_of_system, orders))
+        orders = expression_orders(ddl, table, index)
+        needs_check = any(map(was_of_system, orders))
         checked = replace(index, computed_by=orders)
     else:
         checked = index
     if not has_unchecked_keys(index):
-        fits = not is_in_doubt or await _fits(ddl, table, checked)
-        return checked if fits else replace(index, computed_by=_BY_UNKNOWN)
+        fits = not needs_check or await _fits(ddl, table, checked)
+        return checked if fits else replace(index, computed_by=_UNKNOWN_LIBRARY)
     for columns in _with_digests(
         index.columns, [one.recorded_order or one.recorded_sort_keys for one in index.columns]
     ):
@@ -101,21 +101,21 @@ async def _fits(ddl: Ddl, table: Table, index: Index) -> bool:
         return False
     reading = ddl.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
     with ddl.ctx.as_owner(table):
-        return await followed_by(_has_entries_of_rows(ddl, table, index, reading), reading.rollback)
+        return await followed_by(_compare_entries(ddl, table, index, reading), reading.rollback)
 
 
-async def _has_entries_of_rows(ddl: Ddl, table: Table, index: Index, reading: Transaction) -> bool:
-    writer, context, found = index_writer(ddl, table, index), ddl.ctx.execution, 0
+async def _compare_entries(ddl: Ddl, table: Table, index: Index, reading: Transaction) -> bool:
+    writer, context, matched = index_writer(ddl, table, index), ddl.ctx.execution, 0
     async with aclosing(scan_rows(ddl, table, reading)) as chunks:
         async for chunk in chunks:
-            wanted = [(entry.key, key) for key, row in chunk for entry in writer.old_entries(row, context)]
-            keys = [key for key, _ in wanted]
+            expected = [(entry.key, key) for key, row in chunk for entry in writer.old_entries(row, context)]
+            keys = [key for key, _ in expected]
             stored = keys if index.primary else await reading.get_many(keys)
-            present = sum(row_key == value for (_, row_key), value in zip(wanted, stored, strict=True))
-            if present < len(wanted) and index.state == "public":  # an index being built is incomplete
+            present = sum(row_key == value for (_, row_key), value in zip(expected, stored, strict=True))
+            if present < len(expected) and index.state == "public":  # an index being built is incomplete
                 return False
-            found += present
-    return index.primary or found == await _count_entries(IndexSpace(table, index), reading)
+            matched += present
+    return index.primary or matched == await _count_entries(IndexSpace(table, index), reading)
 
 
 async def _count_entries(space: IndexSpace, reading: Transaction) -> int:
@@ -127,12 +127,12 @@ async def _with_checked_bounds(ddl: Ddl, table: Table) -> Table:
     strategy, parts = table.partitioning.strategy, table.partitioning.columns
     for columns in _with_digests(parts, [part.recorded_order for part in parts]):
         candidate = replace(table, partitioning=Partitioning(strategy, columns))
-        if await _has_these_bounds(ddl, candidate):
+        if await _bounds_match(ddl, candidate):
             return candidate
     return table
 
 
-async def _has_these_bounds(ddl: Ddl, table: Table) -> bool:
+async def _bounds_match(ddl: Ddl, table: Table) -> bool:
     """Whether encoding the text of each bound reproduces its stored keys."""
     try:
         return await with_new_bounds(ddl, table) == partitions_of(ddl.catalog, table)

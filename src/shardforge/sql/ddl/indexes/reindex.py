@@ -62,31 +62,31 @@ def plan(ddl: Ddl, node: Node) -> Plan:
     kind = node["kind"]
     command = f"REINDEX {kind.removeprefix('REINDEX_OBJECT_')}"
     if concurrently and kind == "REINDEX_OBJECT_SYSTEM":
-        raise _of_catalogs()
+        raise _system_catalog_error()
     if kind in _ONE_RELATION:
         found = find_existing(ddl, node["relation"])
         if kind == "REINDEX_OBJECT_INDEX":
             if not isinstance(found, IndexRelation):
                 raise QueryError(f'"{found.name}" is not an index', "42809")
-            rebuilds = list(_with_parts(ddl, found.table, found.index, concurrently=concurrently))
+            rebuilds = list(_leaf_indexes(ddl, found.table, found.index, concurrently=concurrently))
             partitioned = found.table.partitioning is not None
         else:
             if not isinstance(found, (Table, VirtualTable)):
                 raise QueryError(f'"{found.name}" is not a table or materialized view', "42809")
             if concurrently and isinstance(found, VirtualTable):
-                raise _of_catalogs()
+                raise _system_catalog_error()
             tables = list(with_partitions(ddl.catalog, found)) if isinstance(found, Table) else []
-            rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
+            rebuilds = list(_indexes_to_rebuild(ddl, tables, concurrently=concurrently))
             partitioned = len(tables) > 1
-        apart = "REINDEX CONCURRENTLY" if concurrently else command if partitioned else ""
+        multi_txn_command = "REINDEX CONCURRENTLY" if concurrently else command if partitioned else ""
     else:
-        apart = "REINDEX CONCURRENTLY" if concurrently else command
+        multi_txn_command = "REINDEX CONCURRENTLY" if concurrently else command
         tables = [] if kind == "REINDEX_OBJECT_SYSTEM" else list(_owned_tables(ddl, node))
-        rebuilds = list(_of_tables(ddl, tables, concurrently=concurrently))
-    return Plan(rebuilds, apart, concurrently, "verbose" in options)
+        rebuilds = list(_indexes_to_rebuild(ddl, tables, concurrently=concurrently))
+    return Plan(rebuilds, multi_txn_command, concurrently, "verbose" in options)
 
 
-def _of_catalogs() -> QueryError:
+def _system_catalog_error() -> QueryError:
     return QueryError("cannot reindex system catalogs concurrently", "0A000")
 
 
@@ -123,7 +123,7 @@ def _owned_tables(ddl: Ddl, node: Node) -> Iterator[Table]:
             yield table
 
 
-def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
+def _indexes_to_rebuild(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iterator[IndexId]:
     for table in tables:
         # Partition bounds have no index of their own, so the primary index represents them in the plan.
         if not concurrently and (has_older_bounds(table) or has_stale_key(ddl.catalog, table)):
@@ -134,20 +134,20 @@ def _of_tables(ddl: Ddl, tables: Iterable[Table], *, concurrently: bool) -> Iter
             if concurrently and index.state != "public":
                 name = f"{schema_of(ddl, table).name}.{index.name}"
                 ddl.ctx.notice("WARNING", "0A000", f'cannot reindex invalid index "{name}" concurrently, skipping')
-            elif _is_rebuilt(ddl, table, index, concurrently=concurrently):
+            elif _needs_rebuild(ddl, table, index, concurrently=concurrently):
                 yield IndexId(table.id, index.id)
 
 
-def _with_parts(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> Iterator[IndexId]:
+def _leaf_indexes(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> Iterator[IndexId]:
     """Yield an index or, for a partitioned table, the corresponding indexes of its partitions."""
     if table.partitioning is None:
-        if _is_rebuilt(ddl, table, index, concurrently=concurrently):
+        if _needs_rebuild(ddl, table, index, concurrently=concurrently):
             yield IndexId(table.id, index.id)
         return
     for part in partitions_of(ddl.catalog, table):
-        for below in part.indexes:
-            if below.parent == index.id:
-                yield from _with_parts(ddl, part, below, concurrently=concurrently)
+        for child_index in part.indexes:
+            if child_index.parent == index.id:
+                yield from _leaf_indexes(ddl, part, child_index, concurrently=concurrently)
 
 
 async def reindex(ddl: Ddl, node: Node) -> str:
@@ -163,7 +163,7 @@ async def reindex(ddl: Ddl, node: Node) -> str:
     return "REINDEX"
 
 
-def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> bool:
+def _needs_rebuild(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> bool:
     """Whether to rebuild an index. A primary index is rebuilt only for a new order or encoding, never concurrently."""
     if not index.primary:
         return True
@@ -174,9 +174,9 @@ def _is_rebuilt(ddl: Ddl, table: Table, index: Index, *, concurrently: bool) -> 
     )
 
 
-async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
+async def rebuild(ddl: Ddl, index_id: IndexId, *, verbose: bool = False) -> None:
     """Rebuild an index under an ACCESS EXCLUSIVE lock. Raises: 23505."""
-    found = await locked(ddl, one, TableLockMode.ACCESS_EXCLUSIVE)
+    found = await locked(ddl, index_id, TableLockMode.ACCESS_EXCLUSIVE)
     if found is None:
         return
     table, old = found
@@ -196,9 +196,9 @@ async def rebuild(ddl: Ddl, one: IndexId, *, verbose: bool = False) -> None:
     _tell(ddl, old, verbose=verbose)
 
 
-async def declare_twin(ddl: Ddl, one: IndexId, *, in_background: bool = False) -> IndexId | None:
+async def declare_twin(ddl: Ddl, index_id: IndexId, *, in_background: bool = False) -> IndexId | None:
     """Add the twin of an index in the delete_only state. Returns None if the index was dropped."""
-    found = await locked(ddl, one)
+    found = await locked(ddl, index_id)
     if found is None:
         return None
     table, old = found
@@ -222,21 +222,21 @@ async def declare_twin(ddl: Ddl, one: IndexId, *, in_background: bool = False) -
     return IndexId(table.id, oid)
 
 
-async def exchange(ddl: Ddl, one: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
+async def exchange(ddl: Ddl, index_id: IndexId, twin_id: IndexId, *, verbose: bool = False) -> None:
     """Swap the entries of an index and its twin.
 
     The twin gets the old entries and stays write_only, because running queries may still read them.
     """
-    found, built = await locked(ddl, one), await locked(ddl, twin_id)
+    found, built = await locked(ddl, index_id), await locked(ddl, twin_id)
     if found is None or built is None or built[1].state != "public":
         return
     (table, old), (_, twin) = found, built
     new = replace(_with_entries_of(old, twin), state="public")
     state = "write_only" if old.state == "public" else old.state
     name = _twin_name(ddl, table, old, "ccold")
-    left = replace(_with_entries_of(twin, old), state=state, name=name)
+    retired = replace(_with_entries_of(twin, old), state=state, name=name)
     with ddl.permitted():
-        await ddl.put(replace(replace_index(replace_index(table, new), left), version=table.version + 1))
+        await ddl.put(replace(replace_index(replace_index(table, new), retired), version=table.version + 1))
     _tell(ddl, old, verbose=verbose)
 
 

@@ -21,7 +21,7 @@ from shardforge.sql.ddl.backfill.by_rows import Row, scan_rows, verify_distinct
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.indexes.concurrently import BESIDE_WRITERS, IndexId, complete, locked
+from shardforge.sql.ddl.indexes.concurrently import CONCURRENT_DDL_LOCK, IndexId, complete, locked
 from shardforge.sql.ddl.indexes.exclusions import verify_exclusion
 from shardforge.sql.ddl.indexes.reindex import exchange
 from shardforge.sql.ddl.tables.generated_columns import generator
@@ -50,7 +50,7 @@ def difference_test(ddl: Ddl, table: Table, column: Column) -> Callable[[Row], b
 
 async def recompute_columns(ddl: Ddl, known: Table) -> None:
     """Recompute stale generated columns, like SET EXPRESSION. Raises: class 23 for a constraint violation."""
-    table = new = await ddl.lock(known, BESIDE_WRITERS)
+    table = new = await ddl.lock(known, CONCURRENT_DDL_LOCK)
     await ddl.outlast_writers(table)  # writers that start later already compute the new results
     columns = stale_columns(ddl.catalog, table)
     for column in columns:
@@ -66,7 +66,7 @@ async def recompute_columns(ddl: Ddl, known: Table) -> None:
 
 async def renew_primary_key(ddl: Ddl, known: Table) -> None:
     """Convert the primary key to the current encoding. Raises: 23505 if two rows would get the same key."""
-    table = await ddl.lock(known, BESIDE_WRITERS)
+    table = await ddl.lock(known, CONCURRENT_DDL_LOCK)
     new = replace_index(table, with_new_row_keys(ddl, table, table.indexes[0]))
     new_key = RowWriter(replace(new, indexes=new.indexes[:1])).row_key
     # Compare with the stored key: the old encoding of citext inside a row or range cannot be reproduced.

@@ -31,7 +31,7 @@ from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.types.registry import format_type
 
 _KINDS: Final = {"ndistinct": "d", "dependencies": "f", "mcv": "m"}
-_OF_EXPRESSIONS: Final = "e"
+_EXPRESSIONS_KIND: Final = "e"
 _COLUMNS_MAX: Final = 8
 _TARGET_MAX: Final = 10_000
 
@@ -104,9 +104,9 @@ def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[s
             message = "expression cannot be used in multivariate statistics because its type"
             raise QueryError(f"{message} {shown} has no default btree operator class", "0A000")
         texts.append(text)
-    firsts = [next(one for one in texts if expressions.are_alike(ddl, table, one, text)) for text in texts]
-    for some, what in ((columns, "column name"), (firsts, "expression")):
-        if len(set(some)) < len(some):
+    representatives = [next(one for one in texts if expressions.are_alike(ddl, table, one, text)) for text in texts]
+    for values, what in ((columns, "column name"), (representatives, "expression")):
+        if len(set(values)) < len(values):
             raise QueryError(f"duplicate {what} in statistics definition", "42701")
     return columns, texts
 
@@ -135,14 +135,14 @@ def _kinds(given: list[str], columns: list[int], texts: list[str]) -> str:
         if given:
             message = "when building statistics on a single expression, statistics kinds may not be specified"
             raise QueryError(message, "0A000")
-        return _OF_EXPRESSIONS
+        return _EXPRESSIONS_KIND
     for kind in given:
         if kind not in _KINDS:
             raise QueryError(f'unrecognized statistics kind "{kind}"', "42601")
     if len(columns) + len(texts) < 2:
         raise QueryError("extended statistics require at least 2 columns", "42P17")
     chosen = "".join(letter for kind, letter in _KINDS.items() if not given or kind in given)
-    return chosen + (_OF_EXPRESSIONS if texts else "")
+    return chosen + (_EXPRESSIONS_KIND if texts else "")
 
 
 async def set_target(ddl: Ddl, node: Node) -> str:
@@ -167,7 +167,7 @@ def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator
     yield from sorted((found for oid in set(tables) for found in catalog.objects.of_table(oid)), key=lambda one: one.id)
 
 
-async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
+async def rewrite_statistics_expressions(ddl: Ddl, old: Table, new: Table) -> None:
     """Rewrite the expressions of a table's statistics objects after its columns changed from `old` to `new`."""
     for found in statistics_of(ddl.catalog, (new.id,)):
         renamed = (expressions.rewritten(ddl, old, new, text) for text in found.expressions)
@@ -207,5 +207,5 @@ async def copy_statistics(ddl: Ddl, source: Table, table: Table, *, comments: bo
         )
 
 
-def _free_name(ddl: Ddl, schema: int, wanted: Iterable[str]) -> str:
-    return next(name for name in wanted if ddl.catalog.objects.named(ExtendedStatistics, schema, name) is None)
+def _free_name(ddl: Ddl, schema: int, candidates: Iterable[str]) -> str:
+    return next(name for name in candidates if ddl.catalog.objects.named(ExtendedStatistics, schema, name) is None)

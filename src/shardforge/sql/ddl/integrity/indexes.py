@@ -28,12 +28,12 @@ async def check_index(subject: Subject, index: Index) -> None:
         for key, items in sorter.groups():
             _, first, is_stored = next(items)
             if not is_stored:
-                subject.broken("missing entries", keyed_row, subject, writer, first)
+                subject.broken("missing entries", describe_keyed_row, subject, writer, first)
             elif (expected := next(items, None)) is None:
-                subject.broken("stray entries", _stray, subject, writer, key, first)
+                subject.broken("stray entries", _describe_stray, subject, writer, key, first)
             # Rows that share an entry are duplicates, which the unique key check reports.
             elif expected[1] != first and all(row_key != first for _, row_key, _ in items):
-                subject.broken("wrong entries", keyed_row, subject, writer, expected[1])
+                subject.broken("wrong entries", describe_keyed_row, subject, writer, expected[1])
 
 
 async def _stored(subject: Subject, writer: IndexWriter) -> Batches:
@@ -59,14 +59,14 @@ async def _checksum(batches: Batches) -> int:
     return total
 
 
-def keyed_row(subject: Subject, writer: IndexWriter, row_key: bytes) -> str:
+def describe_keyed_row(subject: Subject, writer: IndexWriter, row_key: bytes) -> str:
     """Describe a row together with its index key values."""
     row = subject.scanned(row_key)
     values = writer.values(row, subject.ddl.ctx.execution)
     return f"{subject.index_key(writer.index, values)} in {subject.row(row_key, row)}"
 
 
-def _stray(subject: Subject, writer: IndexWriter, key: bytes, row_key: bytes) -> str:
+def _describe_stray(subject: Subject, writer: IndexWriter, key: bytes, row_key: bytes) -> str:
     """Describe an entry by its values, or by its bytes if they cannot be decoded."""
     attnums = [attnum for attnum, _ in writer.space.told() if attnum > 0]
     if len(attnums) == len(writer.index.columns):

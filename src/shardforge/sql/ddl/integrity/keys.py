@@ -16,10 +16,10 @@ from shardforge.encoding.storedtypes import subtype_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace, equality_positions, guard_of
 from shardforge.sql.ddl.backfill.by_rows import Row, index_writer, scan_rows
 from shardforge.sql.ddl.integrity.findings import Subject
-from shardforge.sql.ddl.integrity.indexes import keyed_row
+from shardforge.sql.ddl.integrity.indexes import describe_keyed_row
 from shardforge.sql.ddl.integrity.sorting import Item, Sorter, items_of, unsharded
 from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
@@ -70,12 +70,12 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
     ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
     writer = index_writer(ddl, table, index)
     comparison, sweep = Comparison(writer), _Sweep(index, context)
-    group_of, places = IndexSpace(table, guard_of(index)).unique_key, equal_places(index)
+    group_of, positions = IndexSpace(table, guard_of(index)).unique_key, equality_positions(index)
 
     def make(key: bytes, row: Row) -> list[Item]:
         if not writer.entries(row, context) or None in (values := writer.values(row, context)):
             return []
-        group = group_of([values[place] for place in places], ())
+        group = group_of([values[position] for position in positions], ())
         return [(group + sweep.start(values), group, key, tuple(values))]
 
     with Sorter(ddl) as sorter, context.account() as account:
@@ -105,11 +105,11 @@ class _Sweep:
     def __init__(self, index: Index, context: Any) -> None:
         self._context = context.eval
         self._place: int | None = None
-        for place, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
+        for position, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
             operator, kind = pgdata.operator_by_oid(oid), part.type_oid
             assert operator is not None, "exclusions have built-in operators"
             if is_shape(kind) or (subtype_of(kind) and operator.oprname == "&&"):
-                self._place = place
+                self._place = position
                 self._extent = EXTENTS[kind] if is_shape(kind) else None
                 self._overlaps = comparer_of(operator.oprcode, kind, kind)
                 self._encode = key_encoder([(oids.FLOAT8 if is_shape(kind) else kind, False, False)])
@@ -133,4 +133,4 @@ class _Sweep:
 
 
 def _pair(subject: Subject, writer: IndexWriter, one: bytes, other: bytes) -> str:
-    return f"{keyed_row(subject, writer, one)} and {keyed_row(subject, writer, other)}"
+    return f"{describe_keyed_row(subject, writer, one)} and {describe_keyed_row(subject, writer, other)}"

@@ -78,12 +78,12 @@ def _rules(ddl: Ddl, table: Table) -> Iterator[_Rule]:
         ids = {column.id: tree.ColumnId(column.id) for column in table.columns}
         for attnum, value in ChangePlanner(ddl.catalog).domains(table, ids):
             yield _Rule("column", column_of(table, attnum).name, partial(_domain, value))
-    below = table
+    child = table
     for level in ChangePlanner(ddl.catalog).within(table):
-        above = None if below.bound is None else ddl.catalog.table_by_id(below.bound.parent)
-        assert above is not None, "each level has a partitioned table"
-        yield _Rule("partition", table.name, partial(_bounds, level), defined_by=above)
-        below = above
+        parent = None if child.bound is None else ddl.catalog.table_by_id(child.bound.parent)
+        assert parent is not None, "each level has a partitioned table"
+        yield _Rule("partition", table.name, partial(_bounds, level), defined_by=parent)
+        child = parent
 
 
 def _not_null(column: Column, subject: Subject) -> Test:

@@ -20,10 +20,10 @@ from shardforge.sql.stored.staleness import is_stale
 def tables_involved(catalog: CatalogSnapshot, oid: int) -> list[Table]:
     """A table followed by the other tables that its check reads. Empty if the table has been dropped."""
     found: dict[int, Table] = {}
-    table = above = catalog.table_by_id(oid)
-    while above is not None:
-        found[above.id] = above
-        above = None if above.bound is None else catalog.table_by_id(above.bound.parent)
+    table = ancestor = catalog.table_by_id(oid)
+    while ancestor is not None:
+        found[ancestor.id] = ancestor
+        ancestor = None if ancestor.bound is None else catalog.table_by_id(ancestor.bound.parent)
     for key in () if table is None else own_keys(catalog, table):
         for side in filter(None, (table, catalog.table_by_id(key.target))):
             found.update({part.id: part for part in with_partitions(catalog, side)})

@@ -20,12 +20,12 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 
-def hash_slot(own: OperatorClass) -> tuple[str, int, int, int]:
+def hash_slot(operator_class: OperatorClass) -> tuple[str, int, int, int]:
     """The (kind, number, left type, right type) under which a family lists the seeded hash function of a class."""
-    return "function", 2, own.type_oid, own.type_oid
+    return "function", 2, operator_class.type_oid, operator_class.type_oid
 
 
-async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> PartitionColumn:
+async def with_hash_class(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> PartitionColumn:
     """Validate an operator class and attach it to a partition key column. Raises: 42804, 42P17, 0A000."""
     what = f'operator class "{own.name}"'
     if not accepts(own.type_oid, column.type_oid):
@@ -37,9 +37,9 @@ async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> Pa
     targets = {member.slot: member.target for member in family.members}
     function, equality = targets.get(hash_slot(own)), targets.get(("operator", 1, own.type_oid, own.type_oid))
     if function is None:
-        lack = f"is missing support function 2 for type {format_type(own.type_oid)}"
-        raise QueryError(f"{what} of access method hash {lack}", "42P17")
-    if equality is not None and not _is_usual_equality(ddl, equality):  # uniqueness might not be enforced
+        problem = f"is missing support function 2 for type {format_type(own.type_oid)}"
+        raise QueryError(f"{what} of access method hash {problem}", "42P17")
+    if equality is not None and not _is_builtin_equality(ddl, equality):  # uniqueness might not be enforced
         raise unsupported(f"partitioning by {what}, which has its own equality operator,")
     known = ddl.catalog.routines.get(function)
     row = pgdata.proc_by_oid(function) or (None if known is None else known.row)
@@ -53,7 +53,7 @@ async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> Pa
     return replace(column, own_class=own.id, hash_function=function)
 
 
-def _is_usual_equality(ddl: Ddl, operator: int) -> bool:
+def _is_builtin_equality(ddl: Ddl, operator: int) -> bool:
     """Whether an operator is a built-in `=` or an alias of one."""
     if (row := pgdata.operator_by_oid(operator)) is not None:
         return row.oprname == "="

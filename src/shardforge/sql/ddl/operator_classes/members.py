@@ -135,9 +135,9 @@ async def _function(ddl: Ddl, method: str, item: Node, class_type: int) -> Famil
     number, row, types = number_of(method, item), _function_named(ddl, item["name"]), written_types(ddl, item)
     if number == METHODS[method].options:
         _check_options_function(row, {*types, class_type} - {0})
-    elif (wanted := _SIGNATURES.get((method, number))) is not None:
-        _check_signature(wanted, row, types)
-        types = types or tuple(row.proargtypes[place] for place in wanted.operands)
+    elif (expected := _SIGNATURES.get((method, number))) is not None:
+        _check_signature(expected, row, types)
+        types = types or tuple(row.proargtypes[position] for position in expected.operands)
     if not types and not class_type:
         raise QueryError("associated data types must be specified for index support function", "42P17")
     left, right = types or (class_type, class_type)
@@ -153,15 +153,15 @@ def _check_options_function(row: pgdata.ProcRow, types: set[int]) -> None:
         raise QueryError("invalid operator class options parsing function", "42P17")
 
 
-def _check_signature(wanted: _Signature, row: pgdata.ProcRow, types: tuple[int, ...]) -> None:
-    if wanted is _SIGNATURES["btree", 2] and row.proargtypes != (oids.INTERNAL,):
-        raise QueryError(f'{wanted.name} must accept type "internal"', "42P17")
-    if len(row.proargtypes) != wanted.arguments:
-        raise QueryError(f"{wanted.name} must have {_COUNTS[wanted.arguments]}", "42P17")
-    if row.prorettype != wanted.result:
-        raise QueryError(f"{wanted.name} must return {format_type(wanted.result)}", "42P17")
-    if wanted is _SIGNATURES["btree", 4] and len(set(types)) > 1:
-        raise QueryError(f"{wanted.name} must not be cross-type", "42P17")
+def _check_signature(expected: _Signature, row: pgdata.ProcRow, types: tuple[int, ...]) -> None:
+    if expected is _SIGNATURES["btree", 2] and row.proargtypes != (oids.INTERNAL,):
+        raise QueryError(f'{expected.name} must accept type "internal"', "42P17")
+    if len(row.proargtypes) != expected.arguments:
+        raise QueryError(f"{expected.name} must have {_COUNTS[expected.arguments]}", "42P17")
+    if row.prorettype != expected.result:
+        raise QueryError(f"{expected.name} must return {format_type(expected.result)}", "42P17")
+    if expected is _SIGNATURES["btree", 4] and len(set(types)) > 1:
+        raise QueryError(f"{expected.name} must not be cross-type", "42P17")
 
 
 def _places(ddl: Ddl, names: list[str]) -> Iterator[tuple[int, frozenset[str]]]:
@@ -186,8 +186,8 @@ def _function_named(ddl: Ddl, target: Node) -> pgdata.ProcRow:
     names = strings(target["objname"])
     visible: dict[tuple[int, ...], pgdata.ProcRow] = {}
     for schema, sources in _places(ddl, names):
-        own = (one.row for one in ddl.catalog.routines.named(names[-1]) if one.routine.schema_id == schema)
-        for row in (*pgdata.procs_named(names[-1], sources), *own):
+        user_defined = (one.row for one in ddl.catalog.routines.named(names[-1]) if one.routine.schema_id == schema)
+        for row in (*pgdata.procs_named(names[-1], sources), *user_defined):
             if row.prokind == "f":
                 visible.setdefault(row.proargtypes, row)
     types = tuple(type_name(ddl, one["TypeName"]).oid for one in target.get("objargs", []))

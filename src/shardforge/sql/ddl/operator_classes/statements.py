@@ -35,9 +35,9 @@ async def create_family(ddl: Ddl, node: Node) -> str:
     """CREATE OPERATOR FAMILY."""
     schema, name = creation_place(ddl, strings(node["opfamilyname"]))
     method = _method(ddl, node, "create an operator family")
-    made = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
-    _ensure_new(ddl, made)
-    await ddl.put(made)
+    family = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
+    _ensure_new(ddl, family)
+    await ddl.put(family)
     return "CREATE OPERATOR FAMILY"
 
 
@@ -111,8 +111,8 @@ def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list
         if any(other.slot == member.slot for other in family.members):
             raise QueryError(f'{_shown(*member.slot)} already exists in operator family "{family.name}"', "42710")
         is_needed = member.kind == "operator" or member.number == 1
-        needing = (one.id for one in classes if is_needed and member.left == member.right == one.type_oid)
-        members.append(replace(member, of_class=next(needing, 0)))
+        requiring_classes = (one.id for one in classes if is_needed and member.left == member.right == one.type_oid)
+        members.append(replace(member, of_class=next(requiring_classes, 0)))
     return replace(family, members=tuple(members), version=family.version + 1)
 
 
@@ -123,9 +123,9 @@ def _without_member(ddl: Ddl, family: OperatorFamily, item: Node) -> OperatorFam
     member = next((one for one in family.members if one.slot == slot), None)
     if member is None:
         raise QueryError(f'{_shown(*slot)} does not exist in operator family "{family.name}"', "42704")
-    mentions = ReverseIndex(ddl.catalog)
-    hashing = [one.id for one in mentions.classes(family.id) if hash_slot(one) == slot]
-    user = ddl.catalog.objects.get(member.of_class) or next(iter(mentions.relations(*hashing)), None)
+    reverse_index = ReverseIndex(ddl.catalog)
+    hashing = [one.id for one in reverse_index.classes(family.id) if hash_slot(one) == slot]
+    user = ddl.catalog.objects.get(member.of_class) or next(iter(reverse_index.relations(*hashing)), None)
     if user is not None:
         what = f"{_shown(*slot)} of {describe(ddl, family)}"
         raise QueryError(f"cannot drop {what} because {describe(ddl, user)} requires it", "2BP01")

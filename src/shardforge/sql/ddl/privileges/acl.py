@@ -40,10 +40,10 @@ def changed(grants: Grants, change: Change, rights: Iterable[str], grantor: int,
 
 def _put(grants: Grants, item: Grant) -> Grants:
     """Insert an item, replacing any with the same grantee and grantor. Items without privileges are removed."""
-    kept = [item if (g.grantee, g.grantor) == (item.grantee, item.grantor) else g for g in grants]
-    if item not in kept:
-        kept.append(item)
-    return tuple(g for g in kept if g.rights)
+    items = [item if (g.grantee, g.grantor) == (item.grantee, item.grantor) else g for g in grants]
+    if item not in items:
+        items.append(item)
+    return tuple(g for g in items if g.rights)
 
 
 def _item(grants: Grants, grantee: int, grantor: int) -> Grant:
@@ -62,8 +62,8 @@ def _removed(grants: Grants, grantee: int, letters: set[str], grantor: int, owne
     grants = _put(grants, replace(item, rights=rights, options=sorted_rights(set(item.options) - letters)))
     if grantee == owner:
         return grants
-    still = {letter for g in grants if g.grantee == grantee for letter in g.options}
-    lost = (letters & set(item.options)) - still
+    remaining_options = {letter for g in grants if g.grantee == grantee for letter in g.options}
+    lost = (letters & set(item.options)) - remaining_options
     for other in [g for g in grants if g.grantor == grantee and lost & set(g.rights)]:
         if not change.cascade:
             raise QueryError("dependent privileges exist", "2BP01", hint="Use CASCADE to revoke them too.")
@@ -73,13 +73,13 @@ def _removed(grants: Grants, grantee: int, letters: set[str], grantor: int, owne
 
 def with_owner(grants: Grants, old: int, new: int) -> Grants:
     """Return the ACL with the old owner replaced by the new one, as both grantee and grantor."""
-    made: Grants = ()
+    result: Grants = ()
     for grant in grants:
         grantee, grantor = (new if role == old else role for role in (grant.grantee, grant.grantor))
-        made = _added(made, grantee, set(grant.rights), grantor, option=False)
+        result = _added(result, grantee, set(grant.rights), grantor, option=False)
         if grant.options:
-            made = _added(made, grantee, set(grant.options), grantor, option=True)
-    return made
+            result = _added(result, grantee, set(grant.options), grantor, option=True)
+    return result
 
 
 def without_role(grants: Grants, role: int, owner: int) -> Grants:

@@ -37,9 +37,9 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named, find_existing, sql_words, strings
 from shardforge.sql.ddl.privileges.acl import Change, changed
-from shardforge.sql.ddl.routines.functions import altered_routine, shipped_functions
+from shardforge.sql.ddl.routines.functions import altered_routine, builtin_functions
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
-from shardforge.sql.ddl.usertypes.common import own_type_named, type_oid
+from shardforge.sql.ddl.usertypes.common import type_oid, user_type_named
 from shardforge.versions import ClusterVersion
 
 _LETTERS: Final = {word.lower(): letter for letter, word in PRIVILEGES.items()} | {"temp": "T"}
@@ -54,9 +54,9 @@ KINDS: Final = {
     "OBJECT_TYPE": "T",
     "OBJECT_DOMAIN": "T",
 }
-_OPEN_TO_ALL: Final = {"OBJECT_TABLE": "r", "OBJECT_FUNCTION": "X", "OBJECT_ROUTINE": "X"}
+_PUBLIC_BUILTIN_RIGHTS: Final = {"OBJECT_TABLE": "r", "OBJECT_FUNCTION": "X", "OBJECT_ROUTINE": "X"}
 """The privilege that PUBLIC has on the built-in objects of each kind."""
-_WORDS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "d": "database", "T": "type"}
+_KIND_NAMES: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "d": "database", "T": "type"}
 
 
 async def grant(ddl: Ddl, node: Node) -> str:
@@ -71,32 +71,32 @@ async def grant(ddl: Ddl, node: Node) -> str:
         await grant_on_large_objects(ddl, node)
         return tag
     if kind is None:
-        return _fixed(node, tag)
+        return _grant_on_other_kind(node, tag)
     if "grantor" in node and ddl.role(node["grantor"]).name != ddl.ctx.user:
         raise QueryError("grantor must be current user", "0A000")
-    whole, columns = rights_named(node, kind)
+    object_rights, columns = rights_named(node, kind)
     change = change_of(ddl, node)
-    _refuse_for_catalogs(node, change, whole, columns)
-    shipped: dict[int, set[int]] = {}
+    _refuse_for_catalogs(node, change, object_rights, columns)
+    extension_functions: dict[int, set[int]] = {}
     for found in list(_targets(ddl, node)):
         if (extension := ddl.catalog.extensions.owner_of(found.id)) is not None:
-            shipped.setdefault(extension.id, set()).add(found.id)
+            extension_functions.setdefault(extension.id, set()).add(found.id)
             continue
         current = await _locked(ddl, found)
-        if (made := _changed(ddl, current, change, whole, columns)) is not current:
+        if (updated := _changed(ddl, current, change, object_rights, columns)) is not current:
             with ddl.permitted():
-                await ddl.put(made)
-    for extension in [one for one in ddl.catalog.extensions if one.id in shipped]:
-        await _change_functions(ddl, extension, shipped[extension.id], change, whole)
+                await ddl.put(updated)
+    for extension in [one for one in ddl.catalog.extensions if one.id in extension_functions]:
+        await _change_functions(ddl, extension, extension_functions[extension.id], change, object_rights)
     return tag
 
 
-def _refuse_for_catalogs(node: Node, change: Change, whole: str, columns: Mapping[str, str]) -> None:
+def _refuse_for_catalogs(node: Node, change: Change, object_rights: str, columns: Mapping[str, str]) -> None:
     """Raise 0A000 for a REVOKE from PUBLIC on all catalog tables or built-in functions of a system schema."""
     if node.get("targtype") != "ACL_TARGET_ALL_IN_SCHEMA" or change.adds or change.option or 0 not in change.grantees:
         return
-    right = _OPEN_TO_ALL.get(node["objtype"])
-    if right is None or not (right in whole if whole else not columns):
+    right = _PUBLIC_BUILTIN_RIGHTS.get(node["objtype"])
+    if right is None or not (right in object_rights if object_rights else not columns):
         return
     for name in strings(node["objects"]):
         if name in ("pg_catalog", "information_schema"):
@@ -110,13 +110,13 @@ async def _change_functions(ddl: Ddl, known: Extension, oids: set[int], change: 
         return  # ACLs cannot be stored yet, so every role already has the privilege
     extension = await ddl.lock_type(known, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     functions = (one for one in functions_of(extension) if one.id in oids)
-    made = with_functions(extension, (_changed(ddl, one, change, letters, {}) for one in functions))
-    if made is not extension:
+    updated = with_functions(extension, (_changed(ddl, one, change, letters, {}) for one in functions))
+    if updated is not extension:
         with ddl.permitted():
-            await ddl.put(made)
+            await ddl.put(updated)
 
 
-def _fixed(node: Node, tag: str) -> str:
+def _grant_on_other_kind(node: Node, tag: str) -> str:
     """Accept GRANT ON LANGUAGE as a no-op, since every role may use languages. Other such kinds are unsupported."""
     if node["objtype"] == "OBJECT_LANGUAGE" and node.get("is_grant"):
         return tag
@@ -136,13 +136,13 @@ def change_of(ddl: Ddl, node: Node) -> Change:
 def all_privileges(ddl: Ddl, kind: str, change: Change, owner: int) -> str:
     """The letters of ALL PRIVILEGES. An owner's REVOKE includes MAINTAIN even in PostgreSQL versions without it."""
     as_owner = ddl.ctx.access is None or owner in ddl.ctx.access.roles
-    known = ddl.catalog.database.postgresql_version >= MAINTAIN_SINCE
-    return all_rights(kind) if known or (as_owner and not change.adds) else OWNER_RIGHTS[kind]
+    has_maintain = ddl.catalog.database.postgresql_version >= MAINTAIN_SINCE
+    return all_rights(kind) if has_maintain or (as_owner and not change.adds) else OWNER_RIGHTS[kind]
 
 
 def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
     """Return (letters for the whole object, letters by column). Both are empty for ALL PRIVILEGES. Raises: 0LP01."""
-    whole, columns = "", dict[str, str]()
+    object_rights, columns = "", dict[str, str]()
     for item in node.get("privileges", []):
         part = item["AccessPriv"]
         names = strings(part.get("cols", []))
@@ -155,11 +155,11 @@ def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
         if names and not set(letter) <= set(COLUMN_RIGHTS):
             raise QueryError(f"invalid privilege type {str(word).upper()} for column", "0LP01")
         if not names and letter not in all_rights(kind) and not (kind == "r" and letter == "U"):
-            raise QueryError(f"invalid privilege type {str(word).upper()} for {_WORDS[kind]}", "0LP01")
+            raise QueryError(f"invalid privilege type {str(word).upper()} for {_KIND_NAMES[kind]}", "0LP01")
         for name in names:
             columns[name] = columns.get(name, "") + letter
-        whole += "" if names else letter
-    return whole, columns
+        object_rights += "" if names else letter
+    return object_rights, columns
 
 
 # ---- resolving the targets -----------------------------------------------------------------------
@@ -170,7 +170,7 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
     kind = node["objtype"]
     if node.get("targtype") == "ACL_TARGET_ALL_IN_SCHEMA":
         for name in strings(node["objects"]):
-            yield from _inside(ddl, ddl.catalog.schema_for_lookup(name, ddl.search_path).id, kind)
+            yield from _objects_in_schema(ddl, ddl.catalog.schema_for_lookup(name, ddl.search_path).id, kind)
         return
     for item in node["objects"]:
         if "RangeVar" in item:
@@ -190,7 +190,7 @@ def _routine(ddl: Ddl, target: Node, kind: str) -> Routine:
     try:
         return altered_routine(ddl, target, kind, "GRANT or REVOKE on")
     except QueryError as error:
-        rows = shipped_functions(ddl, target) if error.sqlstate == "0A000" and kind != "OBJECT_PROCEDURE" else []
+        rows = builtin_functions(ddl, target) if error.sqlstate == "0A000" and kind != "OBJECT_PROCEDURE" else []
         if len(rows) > 1:
             hint = "Specify the argument list to select the function unambiguously."
             name = ".".join(strings(target["objname"]))
@@ -202,7 +202,7 @@ def _routine(ddl: Ddl, target: Node, kind: str) -> Routine:
 
 
 def _type(ddl: Ddl, names: list[str], kind: str) -> UserType:
-    found = own_type_named(ddl, names)
+    found = user_type_named(ddl, names)
     if type_oid(ddl, names) == found.id + 1:
         hint = "Set the privileges of the element type instead."
         raise QueryError("cannot set privileges of array types", "0LP01", hint=hint)
@@ -222,7 +222,7 @@ def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
     raise unsupported(f'GRANT or REVOKE on the system catalog "{found.name}"')
 
 
-def _inside(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
+def _objects_in_schema(ddl: Ddl, schema: int, kind: str) -> Iterable[Securable]:
     catalog = ddl.catalog
     if kind == "OBJECT_TABLE":
         return [r for r in catalog.relations_of_schema(schema) if isinstance(r, (Table, View))]
@@ -248,16 +248,16 @@ async def _locked(ddl: Ddl, found: Securable) -> Securable:
 
 
 def _changed[Secured: Securable](
-    ddl: Ddl, found: Secured, change: Change, whole: str, columns: Mapping[str, str]
+    ddl: Ddl, found: Secured, change: Change, object_rights: str, columns: Mapping[str, str]
 ) -> Secured:
     """Return the object with its new privileges, or the same instance if they are unchanged."""
-    letters = whole or ("" if columns else all_privileges(ddl, kind_of(found), change, found.owner))
+    letters = object_rights or ("" if columns else all_privileges(ddl, kind_of(found), change, found.owner))
     if isinstance(found, Sequence) and set(letters) - set(OWNER_RIGHTS["S"]):
         ddl.ctx.notice(
             "WARNING", "01000", f'sequence "{found.name}" only supports USAGE, SELECT, and UPDATE privileges'
         )
         letters = "".join(letter for letter in letters if letter in OWNER_RIGHTS["S"])
-    made: Securable = found
+    updated: Securable = found
     grantor = found.owner
     if letters:
         version = ddl.catalog.database.postgresql_version
@@ -265,29 +265,30 @@ def _changed[Secured: Securable](
         grantor, allowed = _grantor(ddl, found, before, letters, change)
         acl = changed(before, change, allowed, grantor, found.owner)
         if acl != before:
-            made = replace(made, acl=as_stored(acl, version))
-    if isinstance(made, (Table, View)):
-        made = _change_columns(ddl, made, change, (letters, grantor), columns)
+            updated = replace(updated, acl=as_stored(acl, version))
+    if isinstance(updated, (Table, View)):
+        updated = _change_columns(ddl, updated, change, (letters, grantor), columns)
     elif columns:
         raise QueryError("column privileges are only valid for relations", "0LP01")
-    if made is not found and isinstance(made, (Table, View, Sequence)):
-        made = replace(made, version=made.version + 1)
-    return cast("Secured", made)
+    if updated is not found and isinstance(updated, (Table, View, Sequence)):
+        updated = replace(updated, version=updated.version + 1)
+    return cast("Secured", updated)
 
 
 def _change_columns(
-    ddl: Ddl, found: Table | View, change: Change, whole: tuple[str, int], columns: Mapping[str, str]
+    ddl: Ddl, found: Table | View, change: Change, table_change: tuple[str, int], columns: Mapping[str, str]
 ) -> Table | View:
     """Apply the change to a relation's column ACLs.
 
-    `whole` is the (privileges, grantor) of the table-level change. A table-level REVOKE also applies to every column.
+    `table_change` is the (privileges, grantor) of the table-level change. A table-level REVOKE also applies to every
+    column.
     """
     by_name = {c.name: c.id for c in found.columns if not (c.dropped or c.hidden)}
     if isinstance(found, Table):
         by_name["tableoid"] = TABLE_OID
     wanted: dict[int, str] = {}
     if not change.adds:
-        wanted = {attnum: "".join(c for c in whole[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
+        wanted = {attnum: "".join(c for c in table_change[0] if c in COLUMN_RIGHTS) for attnum in found.column_acls}
     for name, letters in columns.items():
         if name not in by_name and name in SYSTEM_COLUMNS and isinstance(found, Table):
             raise unsupported(f'a privilege on system column "{name}"')  # system columns are derived from other columns
@@ -299,7 +300,7 @@ def _change_columns(
         before = acls.get(attnum, ())
         if not letters:
             continue
-        grantor, allowed = whole[1], set(letters)
+        grantor, allowed = table_change[1], set(letters)
         if columns:
             grantor, allowed = _grantor(ddl, found, (*grants_of(found), *before), letters, change)
         acls[attnum] = changed(before, change, allowed, grantor, found.owner)
@@ -315,14 +316,14 @@ def _grantor(
     access = ddl.ctx.access
     if access is None or access.owns(found):
         return found.owner, set(letters)
-    giving = {role: options_of(found, {role}, grants) & set(letters) for role in sorted(access.roles)}
-    grantor = max(giving, key=lambda role: (len(giving[role]), role == access.role.id))
-    allowed = giving[grantor]
+    grantable = {role: options_of(found, {role}, grants) & set(letters) for role in sorted(access.roles)}
+    grantor = max(grantable, key=lambda role: (len(grantable[role]), role == access.role.id))
+    allowed = grantable[grantor]
     if not allowed and not rights_of(found, access.roles):
         raise denied(found)
     if allowed != set(letters):
         amount = "not all" if allowed else "no"
-        said = "were granted" if change.adds else "could be revoked"
+        verb = "were granted" if change.adds else "could be revoked"
         sqlstate = "01007" if change.adds else "01006"
-        ddl.ctx.notice("WARNING", sqlstate, f'{amount} privileges {said} for "{found.name}"')
+        ddl.ctx.notice("WARNING", sqlstate, f'{amount} privileges {verb} for "{found.name}"')
     return grantor, allowed

@@ -21,7 +21,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.privileges.acl import changed, with_owner, without_role
 from shardforge.sql.ddl.privileges.grants import change_of
-from shardforge.sql.ddl.privileges.ownership import check_becomes
+from shardforge.sql.ddl.privileges.ownership import check_can_set_role
 from shardforge.sql.execute.large_objects import LargeObjectStore
 
 _LETTERS: Final = {"select": "r", "update": "w"}
@@ -58,11 +58,11 @@ async def grant_on_large_objects(ddl: Ddl, node: Node) -> None:
         store, found = await _locked(ddl, _oid(item))
         grantor, allowed = found.owner, set(letters or ALL_RIGHTS)
         if access is not None and found.owner not in access.roles:
-            giving = [grant for grant in found.grants if grant.grantee in access.roles and grant.options]
-            allowed &= {letter for grant in giving for letter in grant.options}
+            grantable = [grant for grant in found.grants if grant.grantee in access.roles and grant.options]
+            allowed &= {letter for grant in grantable for letter in grant.options}
             if not allowed:
                 raise QueryError(f"permission denied for large object {found.oid}", "42501")
-            grantor = giving[0].grantee
+            grantor = grantable[0].grantee
         acl = changed(found.grants, change, allowed, grantor, found.owner)
         store.put(ddl.transaction, found._replace(acl=acl))
 
@@ -73,7 +73,7 @@ async def own_large_object(ddl: Ddl, node: Node, owner: int) -> None:
     access = ddl.ctx.access
     found.require_owner(access)
     if access is not None and owner != found.owner:
-        check_becomes(access, owner)
+        check_can_set_role(access, owner)
     acl = None if found.acl is None else with_owner(found.acl, found.owner, owner)
     store.put(ddl.transaction, found._replace(owner=owner, acl=acl))
 
@@ -83,8 +83,8 @@ async def large_objects_of(ddl: Ddl, catalog: CatalogSnapshot, roles: Collection
     tables = tables_of(catalog)
     found: list[LargeObject] = []
     if tables is not None:
-        async for some in LargeObjectStore(tables).all(ddl.transaction):
-            found += [one for one in some if one.owner in roles or any(grant.grantee in roles for grant in one.grants)]
+        async for batch in LargeObjectStore(tables).all(ddl.transaction):
+            found += [one for one in batch if one.owner in roles or any(grant.grantee in roles for grant in one.grants)]
     return found
 
 

@@ -99,7 +99,7 @@ async def change_members(ddl: Ddl, group: Role, members: list[Node], change: Mem
             ddl.ctx.notice("WARNING", "01000", f'role "{member.name}" is not a member of role "{group.name}"{by}')
 
 
-async def admit_creator(ddl: Ddl, role: Role) -> None:
+async def grant_to_creator(ddl: Ddl, role: Role) -> None:
     """Grant ADMIN on a new role to its creator if needed, plus the options in `createrole_self_grant`."""
     creator = limited_manager(ddl)
     if creator is None:

@@ -16,7 +16,7 @@ from shardforge.sql.catalog.descriptors import Policy, Role, Sequence, Table, Us
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.privileges import Securable, defaults, word_of
+from shardforge.sql.catalog.privileges import Securable, defaults, kind_name
 from shardforge.sql.catalog.routines import Known, functions_of, with_functions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -28,7 +28,7 @@ from shardforge.sql.ddl.names import sql_words
 from shardforge.sql.ddl.privileges.acl import changed, without_role
 from shardforge.sql.ddl.privileges.grants import KINDS, all_privileges, change_of, rights_named
 from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, large_objects_of, reassign_large_objects
-from shardforge.sql.ddl.routines.operators import leave_operators
+from shardforge.sql.ddl.routines.operators import reassign_or_drop_operators
 from shardforge.sql.parse.options import options_by_name
 
 _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
@@ -78,22 +78,22 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
     """Describe the objects that prevent dropping a role, in PostgreSQL's wording."""
     found = []
     for database in ddl.store.databases():
-        here = database.id == ddl.database_id
-        catalog = ddl.catalog if here else ddl.store.current(database.name)
-        said = list(_dependents_in(catalog, role))
+        is_current = database.id == ddl.database_id
+        catalog = ddl.catalog if is_current else ddl.store.current(database.name)
+        descriptions = list(_dependents_in(catalog, role))
         for large in await large_objects_of(ddl, catalog, (role.id,)):
             word = "owner of" if large.owner == role.id else "privileges for"
-            said.append(f"{word} large object {large.oid}")
-        if here:
-            found += said
-        elif said:
-            found.append(f"{len(said)} object{'s' * (len(said) > 1)} in database {database.name}")
+            descriptions.append(f"{word} large object {large.oid}")
+        if is_current:
+            found += descriptions
+        elif descriptions:
+            found.append(f"{len(descriptions)} object{'s' * (len(descriptions) > 1)} in database {database.name}")
     return found
 
 
 def _dependents_in(catalog: CatalogSnapshot, role: Role) -> Iterator[str]:
     for found in objects_of(catalog, (role.id,)):
-        word = "extension" if isinstance(found, Extension) else word_of(found)
+        word = "extension" if isinstance(found, Extension) else kind_name(found)
         if found.owner == role.id:
             yield f"owner of {word} {found.name}"
         elif _has_rights(found, role.id):
@@ -135,7 +135,7 @@ async def reassign_owned(ddl: Ddl, node: Node) -> str:
         if isinstance(found, (Table, View, Sequence)):
             found = await ddl.lock_exclusively(found)
         await ddl.put(replace(found, owner=new.id))
-    await leave_operators(ddl, roles, new.id)
+    await reassign_or_drop_operators(ddl, roles, new.id)
     await reassign_large_objects(ddl, roles, new.id)
     return "REASSIGN OWNED"
 
@@ -152,26 +152,26 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             # DDL that uses an operator locks the operator's function.
             await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)
             plan.parts[operator.oid, 0] = describe_operator(ddl.catalog, operator, ddl.search_path)
-    await leave_operators(ddl, roles, None)  # first, because they depend on their functions
+    await reassign_or_drop_operators(ddl, roles, None)  # first, because they depend on their functions
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
-        for left in list(objects_of(ddl.catalog, roles)):
-            version, made = ddl.catalog.database.postgresql_version, left
-            if isinstance(left, Extension):
-                made = with_functions(left, (_stripped(one, roles, version) for one in functions_of(left)))
-            elif not isinstance(left, NamedObject):
-                made = _stripped(left, roles, version)
-            if made is not left:
+        for survivor in list(objects_of(ddl.catalog, roles)):
+            version, made = ddl.catalog.database.postgresql_version, survivor
+            if isinstance(survivor, Extension):
+                made = with_functions(survivor, (_without_roles(one, roles, version) for one in functions_of(survivor)))
+            elif not isinstance(survivor, NamedObject):
+                made = _without_roles(survivor, roles, version)
+            if made is not survivor:
                 await ddl.put(made)
         database = ddl.catalog.database
-        kept = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
-        if kept != database.default_acls:
-            await ddl.put(replace(database, default_acls=kept))
+        remaining_acls = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
+        if remaining_acls != database.default_acls:
+            await ddl.put(replace(database, default_acls=remaining_acls))
     return "DROP OWNED"
 
 
-def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
+def _without_roles[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
     """Remove the given roles from an object's ACLs and policies."""
     for role in roles:
         if found.acl is not None:
@@ -179,8 +179,8 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
             acl = without_role(before, role, found.owner)
             found = found if acl == before else replace(found, acl=as_stored(acl, version))
         if isinstance(found, (Table, View)) and found.column_acls:
-            left = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
-            columns = {n: acl for n, acl in left.items() if acl}
+            stripped_acls = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
+            columns = {n: acl for n, acl in stripped_acls.items() if acl}
             found = found if columns == found.column_acls else replace(found, column_acls=columns)
     if isinstance(found, Table) and any(roles.intersection(policy.roles) for policy in found.policies):
         found = replace(found, policies=tuple(_policies_without(found, roles)), version=found.version + 1)
@@ -190,9 +190,9 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
 def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
     """Yield a table's policies without the roles. A policy that loses all its roles is dropped: none means PUBLIC."""
     for policy in table.policies:
-        left = tuple(role for role in policy.roles if role not in roles)
-        if left or not policy.roles:
-            yield policy if left == policy.roles else replace(policy, roles=left)
+        remaining = tuple(role for role in policy.roles if role not in roles)
+        if remaining or not policy.roles:
+            yield policy if remaining == policy.roles else replace(policy, roles=remaining)
 
 
 # ---- default privileges --------------------------------------------------------------------------
@@ -201,8 +201,8 @@ def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
 def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> DefaultPrivileges | None:
     """Remove the roles from a default privileges entry. Returns None if the entry is no longer needed."""
     acl = tuple(grant for grant in entry.acl if grant.grantee not in roles)
-    usual = () if entry.schema else defaults(entry.kind, entry.role)
-    return None if entry.role in roles or set(acl) == set(usual) else replace(entry, acl=acl)
+    default_acl = () if entry.schema else defaults(entry.kind, entry.role)
+    return None if entry.role in roles or set(acl) == set(default_acl) else replace(entry, acl=acl)
 
 
 async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
@@ -229,13 +229,13 @@ async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
             raise QueryError(f'must be member of role "{role.name}"', "42501")
         for schema in schemas or [0]:
             entries = {(e.role, e.schema, e.kind): e for e in database.default_acls}
-            usual = () if schema else defaults(kind, role.id)
+            default_acl = () if schema else defaults(kind, role.id)
             known = entries.get((role.id, schema, kind))
-            before = spelled_out(usual if known is None else known.acl, version)
+            before = spelled_out(default_acl if known is None else known.acl, version)
             rights = letters or all_privileges(ddl, kind, change, role.id)
             acl = as_stored(changed(before, change, rights, role.id, role.id), version)
             entries[role.id, schema, kind] = DefaultPrivileges(role.id, schema, kind, acl)
-            if set(acl) == set(usual):
+            if set(acl) == set(default_acl):
                 del entries[role.id, schema, kind]
             database = replace(database, default_acls=tuple(entries.values()))
     if database is not ddl.catalog.database:

@@ -45,7 +45,7 @@ def check(access: Access, old: Descriptor | None, new: Descriptor | None) -> Non
         _check_created(access, new)
     elif new is None:
         check_dropped(access, old)
-    elif not _is_noted(old, new):
+    elif not _only_referrers_changed(old, new):
         _check_changed(access, old, new)
 
 
@@ -64,19 +64,19 @@ def _check_created(access: Access, new: Descriptor) -> None:
             return
         access.require(database, "C")
     elif not isinstance(new, Role):
-        check_place(access, catalog, new.schema_id)
+        check_create_in_schema(access, catalog, new.schema_id)
     if isinstance(new, Database | Schema) or (not isinstance(new, Role) and new.owner not in access.roles):
-        check_becomes(access, new.owner)
+        check_can_set_role(access, new.owner)
 
 
-def check_place(access: Access, catalog: CatalogSnapshot, schema_id: int) -> None:
+def check_create_in_schema(access: Access, catalog: CatalogSnapshot, schema_id: int) -> None:
     """Raise 42501 unless the role may create objects in a schema."""
     schema = catalog.schema_by_id(schema_id)
     if schema is not None and not schema.temporary_session:
         access.require(schema, "C")
 
 
-def check_becomes(access: Access, owner: int) -> None:
+def check_can_set_role(access: Access, owner: int) -> None:
     """Raise 42501 unless the current role may SET ROLE to the intended owner."""
     role = access.catalog.role_by_id(owner)
     if role is None or not may_become(access.catalog, access.role, role):
@@ -86,10 +86,10 @@ def check_becomes(access: Access, owner: int) -> None:
 
 def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
     """Raise 42501 unless the role may transfer an object to `owner`, who needs CREATE on the object's schema."""
-    check_becomes(access, owner)
-    theirs = access_of(access.catalog, access.catalog.role_by_id(owner))
-    if theirs is not None:
-        check_place(theirs, access.catalog, schema_id)
+    check_can_set_role(access, owner)
+    owner_access = access_of(access.catalog, access.catalog.role_by_id(owner))
+    if owner_access is not None:
+        check_create_in_schema(owner_access, access.catalog, schema_id)
 
 
 def _owner_of_schema(access: Access, found: Descriptor) -> bool:
@@ -112,7 +112,7 @@ def require_owner(access: Access, found: Descriptor) -> None:
         access.require_owner(found)
 
 
-def _is_noted(old: Descriptor, new: Descriptor) -> bool:
+def _only_referrers_changed(old: Descriptor, new: Descriptor) -> bool:
     """Whether only a table's list of referencing tables changed, which does not require ownership."""
     if not isinstance(old, Table) or not isinstance(new, Table):
         return False
@@ -127,7 +127,7 @@ def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
     if new.owner != old.owner:
         check_new_owner(access, new.owner, new.schema_id if isinstance(new, InSchema) else 0)
     if isinstance(new, InSchema) and isinstance(old, InSchema) and new.schema_id != old.schema_id:
-        check_place(access, access.catalog, new.schema_id)
+        check_create_in_schema(access, access.catalog, new.schema_id)
 
 
 # ---- access lists --------------------------------------------------------------------------------
@@ -141,27 +141,27 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
     if isinstance(new, Role | Extension | NamedObject) or isinstance(old, Role | Extension | NamedObject):
         return new
     if old is None:
-        return _begun(catalog, new) if new.acl is None and catalog.database.default_acls else new
+        return _with_default_acl(catalog, new) if new.acl is None and catalog.database.default_acls else new
     # The statement is storing its new object again, from a copy that was made before the ACL was filled in.
     if new.acl is None and old.acl is not None:
         new = replace(new, acl=old.acl)
     if old.owner == new.owner:
         return new
-    made, version = new, catalog.database.postgresql_version
+    updated, version = new, catalog.database.postgresql_version
     if new.acl is not None:
-        made = replace(new, acl=as_stored(with_owner(spelled_out(new.acl, version), old.owner, new.owner), version))
-    if isinstance(made, (Table, View)) and made.column_acls:
-        columns = {n: with_owner(acl, old.owner, new.owner) for n, acl in made.column_acls.items()}
-        made = replace(made, column_acls=columns)
-    return made
+        updated = replace(new, acl=as_stored(with_owner(spelled_out(new.acl, version), old.owner, new.owner), version))
+    if isinstance(updated, (Table, View)) and updated.column_acls:
+        columns = {n: with_owner(acl, old.owner, new.owner) for n, acl in updated.column_acls.items()}
+        updated = replace(updated, column_acls=columns)
+    return updated
 
 
-def _begun[Kind: Securable](catalog: CatalogSnapshot, new: Kind) -> Kind:
+def _with_default_acl[Kind: Securable](catalog: CatalogSnapshot, new: Kind) -> Kind:
     kind = kind_of(new)
     schema = new.schema_id if isinstance(new, InSchema) else 0
-    usual = defaults(kind, new.owner)
+    default_acl = defaults(kind, new.owner)
     version = catalog.database.postgresql_version
-    acl = spelled_out(usual, version)
+    acl = spelled_out(default_acl, version)
     for entry in sorted(catalog.database.default_acls, key=lambda e: e.schema != 0):
         if entry.role == new.owner and entry.kind == kind and entry.schema in (0, schema):
             if not entry.schema:
@@ -173,6 +173,6 @@ def _begun[Kind: Securable](catalog: CatalogSnapshot, new: Kind) -> Kind:
                 if grant.options:
                     acl = changed(acl, change._replace(option=True), grant.options, grant.grantor, new.owner)
     acl = as_stored(acl, version)
-    if set(acl) == set(usual):
+    if set(acl) == set(default_acl):
         return new
     return replace(new, acl=tuple(sorted(acl, key=lambda g: (g.grantee, g.grantor))))

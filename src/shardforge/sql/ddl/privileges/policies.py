@@ -90,8 +90,8 @@ async def drop_policy(ddl: Ddl, node: Node) -> str:
         if node.get("missing_ok") and all(policy.name != name for policy in table.policies):
             ddl.notice(f'policy "{name}" for relation "{table.name}" does not exist, skipping')
             continue
-        gone = _named(table, name)
-        await ddl.revise(table, policies=tuple(policy for policy in table.policies if policy is not gone))
+        dropped = _named(table, name)
+        await ddl.revise(table, policies=tuple(policy for policy in table.policies if policy is not dropped))
     return "DROP POLICY"
 
 
@@ -120,8 +120,8 @@ async def switch_row_security(ddl: Ddl, table: Table, command: Node) -> Table:
 def check_no_policy(table: Table, column_id: int, name: str, tables: list[Table]) -> None:
     """Raise 0A000 if a policy references a column whose type is being changed."""
     for other in tables:
-        for policy, place in queries_of(other):
-            query: View = getattr(policy, place)
+        for policy, field in queries_of(other):
+            query: View = getattr(policy, field)
             if (table.id, column_id) in query.depends_on_columns:
                 raise QueryError(
                     "cannot alter type of a column used in a policy definition",

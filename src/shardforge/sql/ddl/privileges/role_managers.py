@@ -45,13 +45,13 @@ def manages_all(ddl: Ddl) -> bool:
     return access is None or (access.role.create_role and not access.role.needs_admin_option)
 
 
-def check_manager(ddl: Ddl, role: Role, verb: str, refusal: str = "permission denied") -> None:
-    """Raises: 42501 unless the user manages a role. `refusal` is the message for a user without CREATEROLE."""
+def check_manager(ddl: Ddl, role: Role, verb: str, message: str = "permission denied") -> None:
+    """Raises: 42501 unless the user manages a role. `message` is the message for a user without CREATEROLE."""
     if manages_all(ddl):
         return
     manager = limited_manager(ddl)
     if manager is None:
-        raise QueryError(refusal, "42501")
+        raise QueryError(message, "42501")
     if not administers(ddl.catalog, manager, role):
         raise _denied(verb, f'Role "{manager.name}" lacks the ADMIN option on role "{role.name}".')
 

@@ -21,9 +21,9 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name
 from shardforge.sql.ddl.privileges.memberships import (
     MembershipChange,
-    admit_creator,
     change_members,
     check_may_join,
+    grant_to_creator,
     with_fixed_inheritance,
     with_grants,
 )
@@ -62,8 +62,8 @@ def _changes(ddl: Ddl, options: list[Node]) -> tuple[dict[str, Any], dict[str, l
                 raise QueryError(f"invalid connection limit: {limit}", "22023")
             fields["connection_limit"] = limit
         elif name == "validUntil":
-            moment = input_function(TIMESTAMPTZ.oid, ddl.ctx.settings)(arg["String"]["sval"])
-            fields["valid_until"] = utc_text(moment)
+            expiry = input_function(TIMESTAMPTZ.oid, ddl.ctx.settings)(arg["String"]["sval"])
+            fields["valid_until"] = utc_text(expiry)
         elif name in ("addroleto", "rolemembers", "adminmembers"):
             lists[name] = [item["RoleSpec"] for item in arg["List"]["items"]]
         elif name not in ignored_options("CREATE ROLE"):
@@ -104,7 +104,7 @@ async def create_role(ddl: Ddl, node: Node) -> str:
         check_may_join(role, group)
     role = replace(role, member_of=tuple(group.id for group in groups))
     await ddl.put(role)
-    await admit_creator(ddl, role)
+    await grant_to_creator(ddl, role)
     await change_members(ddl, role, lists.get("adminmembers", []), MembershipChange(adds=True, options={"admin": True}))
     await change_members(ddl, role, lists.get("rolemembers", []), MembershipChange(adds=True))
     return "CREATE ROLE"
@@ -118,8 +118,8 @@ async def alter_role(ddl: Ddl, node: Node) -> str:
     if access is not None:
         if "superuser" in fields:
             raise QueryError("must be superuser to alter superuser roles or change superuser attribute", "42501")
-        own = role.id == access.role.id and not lists and fields.keys() <= {"verifier"}
-        if not own:
+        is_own_password = role.id == access.role.id and not lists and fields.keys() <= {"verifier"}
+        if not is_own_password:
             check_manager(ddl, role, "alter")
     check_attributes(ddl, fields, creates=False)
     if "rolemembers" in lists:
@@ -192,11 +192,11 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
         raise QueryError(f'role "{new}" already exists', "42710")
     if old == ddl.ctx.session_user:
         raise QueryError("session user cannot be renamed", "0A000")
-    _refuse_beside_stored_acls(ddl)
+    _reject_if_aclitems_stored(ddl)
     await ddl.put(replace(role, name=new))
 
 
-def _refuse_beside_stored_acls(ddl: Ddl) -> None:
+def _reject_if_aclitems_stored(ddl: Ddl) -> None:
     """Reject a role rename if any column stores aclitem values.
 
     An aclitem refers to roles by name, so stored values would keep the old name, which a later role could take.

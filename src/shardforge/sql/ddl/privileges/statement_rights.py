@@ -39,25 +39,25 @@ def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
     elif name in _OWNERS:
         relation = node.get(_OWNERS[name])
         if relation is not None:
-            _owned(access, find(ddl, relation))
+            _require_owner(access, find(ddl, relation))
     elif name in ("ClusterStmt", "ReindexStmt") and "relation" in node:
-        _maintained(access, find(ddl, node["relation"]))
+        _require_maintain(access, find(ddl, node["relation"]))
     elif name == "CreateTrigStmt":
-        _having(ddl, access, node["relation"], "t")
+        _require_rights(ddl, access, node["relation"], "t")
     elif name == "TruncateStmt":
         for item in node["relations"]:
-            _having(ddl, access, item["RangeVar"], "D")
+            _require_rights(ddl, access, item["RangeVar"], "D")
     elif name == "DropStmt" and node["removeType"] == "OBJECT_TRIGGER":
         for item in node["objects"]:
-            *inside, table, _ = strings(item["List"]["items"])
-            found = find(ddl, {"relname": table, **({"schemaname": inside[-1]} if inside else {})})
+            *qualifier, table, _ = strings(item["List"]["items"])
+            found = find(ddl, {"relname": table, **({"schemaname": qualifier[-1]} if qualifier else {})})
             if isinstance(found, (Table, View)) and not access.owns(found):
                 raise QueryError(f"must be owner of relation {found.name}", "42501")
     elif name == "CheckPointStmt" and CHECKPOINT not in access.roles:
         raise QueryError("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT", "42501")
 
 
-def _owned(access: Access, found: object) -> None:
+def _require_owner(access: Access, found: object) -> None:
     if isinstance(found, IndexRelation):
         if not access.owns(found.table):
             raise QueryError(f"must be owner of index {found.name}", "42501")
@@ -65,14 +65,14 @@ def _owned(access: Access, found: object) -> None:
         access.require_owner(found)
 
 
-def _maintained(access: Access, found: object) -> None:
+def _require_maintain(access: Access, found: object) -> None:
     if isinstance(found, IndexRelation):
         access.require_maintain(found.table, found.name)
     elif isinstance(found, (Table, View, Sequence)):
         access.require_maintain(found)
 
 
-def _having(ddl: Ddl, access: Access, node: Node, rights: str) -> None:
+def _require_rights(ddl: Ddl, access: Access, node: Node, rights: str) -> None:
     found = find(ddl, node)
     if isinstance(found, (Table, View, Sequence)):
         access.require(found, rights)
@@ -91,7 +91,7 @@ def maintainable(ddl: Ddl, tables: list[Table], word: str) -> Iterator[Table]:
             ddl.ctx.notice("WARNING", "01000", message)
 
 
-def may_reference(ddl: Ddl, target: Table, columns: tuple[int, ...]) -> None:
+def require_references(ddl: Ddl, target: Table, columns: tuple[int, ...]) -> None:
     """Raise 42501 unless the user may create a foreign key to these columns."""
     if ddl.ctx.access is not None:
         ddl.ctx.access.check((Need("r", target.id, "x", frozenset(columns)),))

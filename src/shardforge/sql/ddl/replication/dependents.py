@@ -22,14 +22,14 @@ def naming(ddl: Ddl, table: Table) -> Iterator[tuple[Publication, PublishedTable
         yield from ((publication, entry) for entry in publication.tables if entry.table == table.id)
 
 
-def naming_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
+def publications_using_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
     """The publications that use a column in a column list or a row filter."""
     return [found for found, entry in naming(ddl, table) if column.id in entry.columns + entry.condition_columns]
 
 
-async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int]) -> None:
+async def unpublish(ddl: Ddl, candidates: Iterable[Publication], gone: Collection[int]) -> None:
     """Remove the tables and schemas in `gone` from the given publications."""
-    for found in among:
+    for found in candidates:
         if any(entry.table in gone for entry in found.tables) or any(entry.schema in gone for entry in found.schemas):
             locked = await ddl.lock_type(found, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
             tables = tuple(entry for entry in locked.tables if entry.table not in gone)
@@ -38,7 +38,7 @@ async def unpublish(ddl: Ddl, among: Iterable[Publication], gone: Collection[int
                 await ddl.revise(locked, tables=tables, schemas=schemas)
 
 
-async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
+async def rewrite_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
     """Rewrite a table's row filters after its columns changed from `old` to `new`."""
     for found, entry in naming(ddl, new):
         text = entry.condition and expressions.rewritten(ddl, old, new, entry.condition)

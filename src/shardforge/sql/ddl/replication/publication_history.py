@@ -129,9 +129,9 @@ def history_until(transaction: Transaction, catalog: CatalogSnapshot) -> History
     while history.events and history.events[-1][0] > len(catalog.changes):  # undone by a rollback to a savepoint
         history.events.pop()
     if written := transaction.written_since_ddl:
-        then, transaction.written_since_ddl = Publications(catalog), frozenset()
+        snapshot_publications, transaction.written_since_ddl = Publications(catalog), frozenset()
         for oid in each(sorted(written)):
-            if route := then.route(oid):
+            if route := snapshot_publications.route(oid):
                 history.add(catalog, oid, _Write(route, route.storage in transaction.journaled))
     return history
 
@@ -169,23 +169,23 @@ def _is_misreported(
     is_sent = initial is not None or any(name in route.sending for route in last_routes.values())
     if is_sent and any(isinstance(event, _Names) and event.are_ambiguous for event in events):
         return True
-    home = first.schemas if first and final and first.schemas == final.schemas else None
-    is_via_root = initial is not None and home is not None and initial.shown.id != next(iter(home))
-    if is_via_root and any(one.cause is Cause.TRUNCATE and one.route.schemas != home for one in retirements):
+    home_schemas = first.schemas if first and final and first.schemas == final.schemas else None
+    is_via_root = initial is not None and home_schemas is not None and initial.shown.id != next(iter(home_schemas))
+    if is_via_root and any(one.cause is Cause.TRUNCATE and one.route.schemas != home_schemas for one in retirements):
         return True  # the protocol cannot truncate just one partition of the root
-    followed = first.storage if first and initial and not _has_departed(name, events, final) else None
+    decoded_storage = first.storage if first and initial and not _has_departed(name, events, final) else None
     for write in (event for event in events if isinstance(event, _Write)):
         then = write.route
-        is_away = home is not None and then.schemas != home
-        wanted = initial if is_away else then.sending.get(name)
-        if first is None and (wanted is None or not any(map(committed.table_by_id, then.schemas))):
+        is_away = home_schemas is not None and then.schemas != home_schemas
+        expected = initial if is_away else then.sending.get(name)
+        if first is None and (expected is None or not any(map(committed.table_by_id, then.schemas))):
             continue
         sent = last_routes.get(then.storage, then).sending.get(name)
-        if then.storage == followed:
+        if then.storage == decoded_storage:
             sent = sent or initial
         elif not then.sending and (write.needs_steps or not is_away):  # the journal has no entries for this write
             sent = None
-        if not (_is_sent_alike(wanted, sent, committed) if wanted and sent else wanted is sent):
+        if not (_is_sent_alike(expected, sent, committed) if expected and sent else expected is sent):
             return True
     return False
 
@@ -217,5 +217,5 @@ def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -
     return is_same_list and all(owners.get(after[attnum], attnum) == attnum for attnum in kept & after.keys())
 
 
-def _column_names(how: Published) -> Mapping[int, str]:
-    return {column.id: column.name for column in sent_columns(how.shown, how.listed)}
+def _column_names(published: Published) -> Mapping[int, str]:
+    return {column.id: column.name for column in sent_columns(published.shown, published.listed)}

@@ -46,9 +46,9 @@ async def create_publication(ddl: Ddl, node: Node) -> str:
         _require_superuser(ddl, "create FOR ALL TABLES publication")
     if ddl.catalog.objects.named(Publication, 0, name) is not None:
         raise QueryError(f'publication "{name}" already exists', "42710")
-    made = _with_options(Publication(await ddl.new_oid(), name, all_tables=everything, owner=ddl.owner), node)
+    publication = _with_options(Publication(await ddl.new_oid(), name, all_tables=everything, owner=ddl.owner), node)
     named = await _named(ddl, node.get("pubobjects", []), "create FOR TABLES IN SCHEMA publication")
-    await ddl.put(await _added(ddl, made, named))
+    await ddl.put(await _with_objects(ddl, publication, named))
     return "CREATE PUBLICATION"
 
 
@@ -67,10 +67,10 @@ async def alter_publication(ddl: Ddl, node: Node) -> str:
             detail = f"{what} cannot be added to or dropped from FOR ALL TABLES publications."
             raise QueryError(f'publication "{found.name}" is defined as FOR ALL TABLES', "55000", detail=detail)
         if action == "AP_DropObjects":
-            changed = _dropped(found, named)
+            changed = _without_objects(found, named)
         else:
             emptied = replace(found, tables=(), schemas=())
-            changed = await _added(ddl, emptied if action == "AP_SetObjects" else found, named)
+            changed = await _with_objects(ddl, emptied if action == "AP_SetObjects" else found, named)
     await ddl.put(replace(changed, version=found.version + 1))
     return "ALTER PUBLICATION"
 
@@ -123,16 +123,16 @@ async def _named(ddl: Ddl, items: Iterable[Node], for_superusers: str | None) ->
                 _require_superuser(ddl, for_superusers)
             schemas[schema.id] = await ddl.hold(schema, TableLockMode.ACCESS_SHARE)
             continue
-        said = item["pubtable"]
-        waiting = [_table(ddl, said["relation"])]
-        while waiting:
-            table = await ddl.lock(waiting.pop(0), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
+        table_spec = item["pubtable"]
+        pending = [_table(ddl, table_spec["relation"])]
+        while pending:
+            table = await ddl.lock(pending.pop(0), TableLockMode.SHARE_UPDATE_EXCLUSIVE)
             for field, words in (("whereClause", "WHERE clauses"), ("columns", "column lists")):
-                if table.id in tables and (field in said or field in tables[table.id][1]):
+                if table.id in tables and (field in table_spec or field in tables[table.id][1]):
                     raise QueryError(f'conflicting or redundant {words} for table "{table.name}"', "42710")
-            tables[table.id] = table, said
-            if said["relation"].get("inh"):
-                waiting += [child for child in children_of(ddl.catalog, table) if is_publishable(child)]
+            tables[table.id] = table, table_spec
+            if table_spec["relation"].get("inh"):
+                pending += [child for child in children_of(ddl.catalog, table) if is_publishable(child)]
     return _Named(list(tables.values()), list(schemas.values()))
 
 
@@ -168,7 +168,7 @@ def _why_unpublishable(found: Relation) -> str:
 # ---- adding and dropping -------------------------------------------------------------------------
 
 
-async def _added(ddl: Ddl, publication: Publication, named: _Named) -> Publication:
+async def _with_objects(ddl: Ddl, publication: Publication, named: _Named) -> Publication:
     tables, schemas = list(publication.tables), list(publication.schemas)
     for schema in named.schemas:
         if any(entry.columns for entry in publication.tables):
@@ -179,32 +179,32 @@ async def _added(ddl: Ddl, publication: Publication, named: _Named) -> Publicati
         if any(entry.schema == schema.id for entry in schemas):
             raise QueryError(f'schema "{schema.name}" is already member of publication "{publication.name}"', "42710")
         schemas.append(PublishedSchema(await ddl.new_oid(), schema.id))
-    for table, said in named.tables:
+    for table, table_spec in named.tables:
         ddl.require_owner(table)
-        entry = await _entry(ddl, replace(publication, schemas=tuple(schemas)), table, said)
+        entry = await _entry(ddl, replace(publication, schemas=tuple(schemas)), table, table_spec)
         if any(other.table == table.id for other in tables):
             raise QueryError(f'relation "{table.name}" is already member of publication "{publication.name}"', "42710")
         tables.append(entry)
     return replace(publication, tables=tuple(tables), schemas=tuple(schemas))
 
 
-async def _entry(ddl: Ddl, publication: Publication, table: Table, said: Node) -> PublishedTable:
+async def _entry(ddl: Ddl, publication: Publication, table: Table, table_spec: Node) -> PublishedTable:
     entry = PublishedTable(await ddl.new_oid(), table.id)
-    apart = table.partitioning is not None and not publication.via_root
-    if "whereClause" in said:
-        if apart:
+    sent_by_partition = table.partitioning is not None and not publication.via_root
+    if "whereClause" in table_spec:
+        if sent_by_partition:
             detail = f"WHERE clause cannot be used for a partitioned table when {_VIA_ROOT} is false."
             raise QueryError(f'cannot use publication WHERE clause for relation "{table.name}"', "22023", detail=detail)
-        condition, used = row_filter(ddl, table, said["whereClause"])
+        condition, used = row_filter(ddl, table, table_spec["whereClause"])
         entry = replace(entry, condition=condition, condition_columns=used)
-    if "columns" not in said:
+    if "columns" not in table_spec:
         return entry
-    if apart or publication.schemas:
+    if sent_by_partition or publication.schemas:
         name = ".".join(ddl.catalog.qualified_name(table))
         partitioned = f"Column lists cannot be specified for partitioned tables when {_VIA_ROOT} is false."
         message = f'cannot use column list for relation "{name}" in publication "{publication.name}"'
         raise QueryError(message, "22023", detail=_NOT_WITH_SCHEMAS if publication.schemas else partitioned)
-    return replace(entry, columns=_column_list(table, strings(said["columns"])))
+    return replace(entry, columns=_column_list(table, strings(table_spec["columns"])))
 
 
 def _column_list(table: Table, names: list[str]) -> tuple[int, ...]:
@@ -222,15 +222,15 @@ def _column_list(table: Table, names: list[str]) -> tuple[int, ...]:
     return tuple(sorted(found))
 
 
-def _dropped(publication: Publication, named: _Named) -> Publication:
+def _without_objects(publication: Publication, named: _Named) -> Publication:
     tables = {entry.table: entry for entry in publication.tables}
     schemas = {entry.schema: entry for entry in publication.schemas}
-    for table, said in named.tables:
-        if "columns" in said:
+    for table, table_spec in named.tables:
+        if "columns" in table_spec:
             raise QueryError("column list must not be specified in ALTER PUBLICATION ... DROP", "42601")
         if tables.pop(table.id, None) is None:
             raise QueryError(f'relation "{table.name}" is not part of the publication', "42704")
-        if "whereClause" in said:
+        if "whereClause" in table_spec:
             raise QueryError("cannot use a WHERE clause when removing a table from a publication", "42601")
     for schema in named.schemas:
         if schemas.pop(schema.id, None) is None:

@@ -41,51 +41,51 @@ from shardforge.versions import ClusterVersion, too_early
 _SINCE = ClusterVersion.V0_7
 
 
-def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
+def note_storages(ddl: Ddl, initial_catalog: CatalogSnapshot, *, loaded: bool = False) -> None:
     """Record the storages that a statement replaced, dropped, published or unpublished. `loaded` marks a bulk load."""
-    history = history_until(ddl.transaction, began_with)
-    _note_names(ddl, began_with, history)
-    replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
+    history = history_until(ddl.transaction, initial_catalog)
+    _note_names(ddl, initial_catalog, history)
+    replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _membership_candidates(ddl, initial_catalog)
     if not (replaced or regrouped):
         return
     transaction, committed = ddl.transaction, ddl.store.current(ddl.catalog.database.name)
-    first, before, now = map(Publications, (committed, began_with, ddl.catalog))
+    first, before, now = map(Publications, (committed, initial_catalog, ddl.catalog))
     transaction.withdrawn |= {oid for oid in each(sorted(regrouped)) if before.of(oid) - now.of(oid)}
     for oid, cause in replaced.items() if first.coverages or before.coverages or history.events else ():
         if route := before.route(oid):
             history.add(ddl.catalog, oid, Retirement(route, cause))
     kept = [oid for oid in regrouped if oid not in replaced and committed.table_by_id(oid)]
     joined = {oid for oid in each(kept) if now.of(oid) - before.of(oid)}
-    left = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
+    departed = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
     rewritten = {oid for oid, cause in replaced.items() if cause is Cause.REWRITE}
     transaction.journaled |= {storage_number(ddl.existing_table(oid)) for oid in rewritten | joined}
     for oid in replaced if loaded else ():
         note_change(transaction, oid)
-    noted = {oid: cause for oid, cause in replaced.items() if first.of(oid) or before.of(oid) or now.of(oid)}
+    to_journal = {oid: cause for oid, cause in replaced.items() if first.of(oid) or before.of(oid) or now.of(oid)}
     if ddl.store.coordinator.cluster_version < _SINCE:
-        noted, left = {}, []
-    transaction.rewritten_unnoted |= rewritten - noted.keys()
-    _write(ddl, noted, began_with)
-    is_dropped = any(one.id in ddl.former for one in publications(began_with))
+        to_journal, departed = {}, []
+    transaction.rewritten_unnoted |= rewritten - to_journal.keys()
+    _write(ddl, to_journal, initial_catalog)
+    is_dropped = any(one.id in ddl.former for one in publications(initial_catalog))
     cause = Cause.UNPUBLISH if is_dropped else Cause.MOVE
-    _write(ddl, dict.fromkeys(left, cause), ddl.catalog)
-    for oid in each(left):
+    _write(ddl, dict.fromkeys(departed, cause), ddl.catalog)
+    for oid in each(departed):
         history.add(ddl.catalog, oid, Departure(before.of(oid) - now.of(oid), cause))
 
 
-def _note_names(ddl: Ddl, began_with: CatalogSnapshot, history: History) -> None:
+def _note_names(ddl: Ddl, initial_catalog: CatalogSnapshot, history: History) -> None:
     """Record the former table and column names of tables whose rows the transaction has changed."""
     changed, catalog = ddl.transaction.changed_published, ddl.catalog
     if not changed or ddl.store.coordinator.cluster_version < _SINCE:
         return
     committed = ddl.store.current(catalog.database.name)
     schemas = [oid for oid, old in ddl.former.items() if isinstance(old, Schema)]
-    oids = {*ddl.former, *(one.id for schema in schemas for one in began_with.relations_of_schema(schema))}
+    oids = {*ddl.former, *(one.id for schema in schemas for one in initial_catalog.relations_of_schema(schema))}
     for oid in each(sorted(oids)):
-        old, new = began_with.table_by_id(oid), catalog.table_by_id(oid)
-        if old is None or new is None or changed.isdisjoint(with_partitions(began_with, [oid])):
+        old, new = initial_catalog.table_by_id(oid), catalog.table_by_id(oid)
+        if old is None or new is None or changed.isdisjoint(with_partitions(initial_catalog, [oid])):
             continue
-        name, columns = began_with.qualified_name(old), _renamed_columns(committed.table_by_id(oid), old, new)
+        name, columns = initial_catalog.qualified_name(old), _renamed_columns(committed.table_by_id(oid), old, new)
         if columns or name != catalog.qualified_name(new):
             write_entries(ddl.transaction, catalog.database.id, [Renamed(oid, *name, columns)])
         history.add_definition(catalog, new, columns)
@@ -120,10 +120,10 @@ def _replaced(ddl: Ddl, *, loaded: bool) -> Iterator[tuple[int, Cause]]:
             yield oid, Cause.LOAD if loaded else Cause.REWRITE
 
 
-def _regrouped(ddl: Ddl, began_with: CatalogSnapshot) -> set[int]:
+def _membership_candidates(ddl: Ddl, initial_catalog: CatalogSnapshot) -> set[int]:
     """Return the tables that the statement may have added to a publication or removed from one."""
     catalog, found = ddl.catalog, set[int]()
-    existing = [*publications(began_with), *publications(catalog)]
+    existing = [*publications(initial_catalog), *publications(catalog)]
     for oid, old in ddl.former.items() if existing else ():
         if changed := [one for one in existing if one.id == oid]:
             found.update(*(Coverage(one).candidates(catalog) for one in changed))

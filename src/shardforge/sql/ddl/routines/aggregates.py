@@ -62,7 +62,7 @@ async def create_aggregate(ddl: Ddl, node: Node) -> str:
     transition = _transition(ddl, given["sfunc"], state, types)
     _check_moving(ddl, given, types)
     initial = _initial(given["initcond"]) if "initcond" in given else None
-    if initial is None and transition.proisstrict and not (types and _is_taken_as(types[0], state)):
+    if initial is None and transition.proisstrict and not (types and _is_binary_coercible(types[0], state)):
         raise QueryError(
             "must not omit initial value when transition function is strict and transition type is not compatible with"
             " input type",
@@ -124,13 +124,13 @@ def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
     declared, result = row.proargtypes, row.prorettype
     if not any(given in TYPES and wanted in TYPES for given, wanted in zip(types, declared, strict=True)):
         declared, result = enforce(types, declared, result)
-    if not all(map(_is_taken_as, types, declared)):
+    if not all(map(_is_binary_coercible, types, declared)):
         raise QueryError(f"function {signature(scope, names, declared, ())} requires run-time type coercion", "42804")
     return row, result
 
 
-def _is_taken_as(given: int, wanted: int) -> bool:
-    return wanted in (*TYPES, oids.ANY, oids.RECORD) or pathway(wanted, given, Coercion.IMPLICIT).is_binary
+def _is_binary_coercible(given: int, target: int) -> bool:
+    return target in (*TYPES, oids.ANY, oids.RECORD) or pathway(target, given, Coercion.IMPLICIT).is_binary
 
 
 def _check_moving(ddl: Ddl, given: dict[str, Any], types: list[int]) -> None:

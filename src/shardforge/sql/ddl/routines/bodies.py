@@ -37,8 +37,8 @@ def bound_statements(
 def with_bindings(environment: BindEnvironment, routine: Routine) -> Routine:
     """Return the routine with the names in its body bound to the objects that they currently refer to."""
     recording, texts = Recording(environment, routine.name), []
-    for node, own in bound_statements(routine, environment, recording.definition):
-        texts.append(deparse_statement(written_out(own, node)))
+    for node, statement_env in bound_statements(routine, environment, recording.definition):
+        texts.append(deparse_statement(written_out(statement_env, node)))
     return replace(
         routine, source=source_of(routine, texts), uses=recording.uses(), bindings=recording.definition.bindings()
     )

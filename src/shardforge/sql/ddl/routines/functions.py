@@ -41,14 +41,14 @@ from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.routines.compilation import Types
 from shardforge.sql.routines.python import PYTHON, switched_off
-from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of, symbol_named
+from shardforge.sql.routines.symbols import SYMBOL_LANGUAGES, call_of, symbol_named
 from shardforge.sql.routines.validation import validate
 from shardforge.sql.stored.expressions import NewExpression
 from shardforge.sql.stored.former.writer import former_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-LANGUAGES: Final = ("sql", "plpgsql", PYTHON, *OF_SYMBOLS)
+LANGUAGES: Final = ("sql", "plpgsql", PYTHON, *SYMBOL_LANGUAGES)
 _MODES: Final = {
     "FUNC_PARAM_IN": "i",
     "FUNC_PARAM_DEFAULT": "i",
@@ -59,7 +59,7 @@ _MODES: Final = {
 }
 _VOLATILITY: Final = {"immutable": "i", "stable": "s", "volatile": "v"}
 _PARALLEL: Final = {"safe": "s", "restricted": "r", "unsafe": "u"}
-_OF_PROCEDURES: Final = ("as", "language", "security", "set", "transform")
+_PROCEDURE_OPTIONS: Final = ("as", "language", "security", "set", "transform")
 _KINDS: Final = {"OBJECT_FUNCTION": "f", "OBJECT_PROCEDURE": "p", "OBJECT_ROUTINE": "fpa", "OBJECT_AGGREGATE": "a"}
 
 
@@ -88,8 +88,8 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     new = NewExpression(node, ExpressionContext(None, type_oid if stores_bindings(ddl) else 0))
     bound = bind_in(scope, new.node, "default")
     with scope.shared.within(*new.node.values()):
-        made = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))
-    if made is None:
+        coerced = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))
+    if coerced is None:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
         )
@@ -98,26 +98,26 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     is_built_in = (bound.type, type_oid) not in ddl.catalog.routines.casts
     is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
     if not stores_bindings(ddl):
-        return former_text(bound if is_built_in and is_implicit else made, {})
+        return former_text(bound if is_built_in and is_implicit else coerced, {})
     if not (is_built_in and is_implicit):
         new.assign(type_oid)
-    return new.stored(ddl.catalog, made)
+    return new.stored(ddl.catalog, coerced)
 
 
 def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Parameter, ...]:
     """Parse and validate a parameter list. Raises: 42P13."""
-    made: list[Parameter] = []
+    parameters: list[Parameter] = []
     for item in items:
         node = item["FunctionParameter"]
         mode, name = _MODES[node["mode"]], node.get("name", "")
         type_oid, _, domain = written_type(ddl, node["argType"])
         if node["argType"].get("setof"):
             raise QueryError("functions cannot accept set arguments", "42P13")
-        if any(p.mode == "v" and mode in INPUT_MODES for p in made):
+        if any(p.mode == "v" and mode in INPUT_MODES for p in parameters):
             raise QueryError("VARIADIC parameter must be the last input parameter", "42P13")
-        if procedure and any(p.mode == "v" for p in made):
+        if procedure and any(p.mode == "v" for p in parameters):
             raise QueryError("VARIADIC parameter must be the last parameter", "42P13")
-        same = [p for p in made if name and p.name == name]
+        same = [p for p in parameters if name and p.name == name]
         if any((p.mode in INPUT_MODES) == (mode in INPUT_MODES) or "b" in (p.mode, mode) for p in same):
             raise QueryError(f'parameter name "{name}" used more than once', "42P13")
         default = None
@@ -125,16 +125,16 @@ def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Para
             if mode not in INPUT_MODES:
                 raise QueryError("only input parameters can have default values", "42P13")
             default = _default(ddl, node["defexpr"], type_oid)
-        elif mode in INPUT_MODES and mode != "v" and any(p.default is not None for p in made):
+        elif mode in INPUT_MODES and mode != "v" and any(p.default is not None for p in parameters):
             raise QueryError("input parameters after one with a default value must also have defaults", "42P13")
-        made.append(Parameter(name, type_oid, mode, default, domain))
-    if procedure and any(p.mode == "o" for p in made) and any(p.default is not None for p in made):
+        parameters.append(Parameter(name, type_oid, mode, default, domain))
+    if procedure and any(p.mode == "o" for p in parameters) and any(p.default is not None for p in parameters):
         seen = False
-        for parameter in made:
+        for parameter in parameters:
             if parameter.mode == "o" and seen:
                 raise QueryError("procedure OUT parameters cannot appear after one with a default value", "42P13")
             seen = seen or parameter.default is not None
-    return tuple(made)
+    return tuple(parameters)
 
 
 def _result(ddl: Ddl, node: Node, parameters: Sequence[Parameter]) -> tuple[int, bool, int]:
@@ -162,7 +162,7 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
     options_by_name(option for option in options if option["DefElem"]["defname"] != "set")  # only SET may repeat
     for option in options:
         name, arg = option["DefElem"]["defname"], option["DefElem"].get("arg", {})
-        if routine.kind == "p" and name not in _OF_PROCEDURES:
+        if routine.kind == "p" and name not in _PROCEDURE_OPTIONS:
             raise QueryError("invalid attribute in procedure definition", "42P13")
         if name == "volatility":
             routine = replace(routine, volatility=_VOLATILITY[arg["String"]["sval"]])
@@ -243,13 +243,13 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
     try:
         result, returns_set, domain = _result(ddl, node, parameters)
     except QueryError as error:
-        if error.sqlstate == "42704" and language in OF_SYMBOLS:  # PostgreSQL would create a shell type
+        if error.sqlstate == "42704" and language in SYMBOL_LANGUAGES:  # PostgreSQL would create a shell type
             raise unsupported("CREATE FUNCTION for the input of a new base type") from None
         raise
     if language == PYTHON:
         _check_python(ddl, result)
     library = ""
-    if language in OF_SYMBOLS and "as" in options:
+    if language in SYMBOL_LANGUAGES and "as" in options:
         if ddl.ctx.access is not None:
             raise QueryError(f"permission denied for language {language}", "42501")
         library, source = symbol_named(language, strings(options["as"]["List"]["items"]), name)
@@ -273,10 +273,10 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
         standard_body=standard,
         owner=ddl.owner,
         library=library,
-        cost=1.0 if language in OF_SYMBOLS else 100.0,
+        cost=1.0 if language in SYMBOL_LANGUAGES else 100.0,
     )
     routine = _attributes(ddl, node.get("options", []), routine)
-    if language in OF_SYMBOLS:
+    if language in SYMBOL_LANGUAGES:
         call_of(routine)
     await put_routine(ddl, routine, replaces=bool(node.get("replace")))
     return f"CREATE {word}"
@@ -284,7 +284,7 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
 
 async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
     """Store a new routine or replace an existing one. Raises: 42723, 42P13, 42809, 0A000."""
-    old = _same(ddl, routine)
+    old = _find_same_signature(ddl, routine)
     if old is not None:
         if [p.declared for p in inputs(old)] != [p.declared for p in inputs(routine)]:
             raise unsupported(
@@ -302,14 +302,14 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         routine = replace(routine, id=await ddl.new_oid())
     if ddl.ctx.checks_bodies and routine.aggregate is None:
         check_named_objects(ddl, routine.settings)
-        seen = environment(ddl)
+        env = environment(ddl)
         if not routine.standard_body:  # a body given as a string may call itself
-            seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])
-        validate(routine, seen, ddl.ctx.notice)
+            env.catalog = ddl.catalog.with_changes([ddl.change(routine)])
+        validate(routine, env, ddl.ctx.notice)
     if routine.standard_body:
-        seen = environment(ddl)
-        routine = with_bindings(seen, routine)
-        require_schemas(ddl, seen)
+        env = environment(ddl)
+        routine = with_bindings(env, routine)
+        require_schemas(ddl, env)
     await ddl.put(routine)
 
 
@@ -323,7 +323,7 @@ def _check_python(ddl: Ddl, result: int) -> None:
         raise unsupported(f"a trigger function in LANGUAGE {PYTHON}")
 
 
-def _same(ddl: Ddl, routine: Routine) -> Routine | None:
+def _find_same_signature(ddl: Ddl, routine: Routine) -> Routine | None:
     """Find the routine with the same schema, name and argument types. Domains count as their base types."""
     types = [p.type_oid for p in inputs(routine)]
     for known in ddl.catalog.routines.named(routine.name):
@@ -415,7 +415,7 @@ def altered_routine(ddl: Ddl, target: Node, kind: str, statement: str = "ALTER o
     try:
         found = find_routine(ddl, target, kind)
     except QueryError as error:
-        if error.sqlstate == "42883" and shipped_functions(ddl, target):
+        if error.sqlstate == "42883" and builtin_functions(ddl, target):
             name = strings(target["objname"])[-1]
             raise unsupported(f"{statement} the built-in function {name}") from None
         raise
@@ -423,7 +423,7 @@ def altered_routine(ddl: Ddl, target: Node, kind: str, statement: str = "ALTER o
     return found
 
 
-def shipped_functions(ddl: Ddl, target: Node) -> list[pgdata.ProcRow]:
+def builtin_functions(ddl: Ddl, target: Node) -> list[pgdata.ProcRow]:
     """The core and built-in extension functions that match an ObjectWithArgs node."""
     schema, name = split_name(ddl, strings(target["objname"]))
     sources = ddl.catalog.sources(ddl.search_path if schema is None else (schema,))
@@ -438,11 +438,11 @@ def shipped_functions(ddl: Ddl, target: Node) -> list[pgdata.ProcRow]:
 
 
 async def _move(ddl: Ddl, old: Routine, new: Routine) -> None:
-    if _same(ddl, new) not in (None, old):
+    if _find_same_signature(ddl, new) not in (None, old):
         schema = ddl.catalog.schema_by_id(new.schema_id)
         types = ", ".join(format_type(p.type_oid) for p in inputs(new))
-        place = "" if schema is None else f' in schema "{schema.name}"'
-        raise QueryError(f"function {new.name}({types}) already exists{place}", "42723")
+        in_schema = "" if schema is None else f' in schema "{schema.name}"'
+        raise QueryError(f"function {new.name}({types}) already exists{in_schema}", "42723")
     await ddl.put(replace(new, version=old.version + 1))
 
 

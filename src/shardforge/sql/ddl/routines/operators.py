@@ -33,7 +33,7 @@ from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-_OTHERS: Final = {
+_OTHER_HANDLERS: Final = {
     "OBJECT_AGGREGATE": create_aggregate,
     "OBJECT_COLLATION": create_collation,
     "OBJECT_TSCONFIGURATION": create_configuration,
@@ -48,8 +48,8 @@ _ESTIMATORS: Final = {
 
 async def define(ddl: Ddl, node: Node) -> str:
     """Execute CREATE OPERATOR, or dispatch another DefineStmt. Raises: 0A000 for unsupported kinds of objects."""
-    if node["kind"] in _OTHERS:
-        return await _OTHERS[node["kind"]](ddl, node)
+    if node["kind"] in _OTHER_HANDLERS:
+        return await _OTHER_HANDLERS[node["kind"]](ddl, node)
     if node["kind"] != "OBJECT_OPERATOR":
         raise unsupported(f"CREATE {sql_words(node['kind'])}")
     schema_name, name = split_name(ddl, strings(node["defnames"]))
@@ -60,7 +60,7 @@ async def define(ddl: Ddl, node: Node) -> str:
     )
     access = ddl.ctx.access
     if access is not None:
-        ownership.check_place(access, ddl.catalog, schema.id)
+        ownership.check_create_in_schema(access, ddl.catalog, schema.id)
     given: dict[str, Any] = {}
     for item in node["definition"]:
         option = item["DefElem"]
@@ -86,8 +86,8 @@ async def define(ddl: Ddl, node: Node) -> str:
         require_usage(ddl, routine.result_domain or routine.result_type)
     if any(o.schema_id == schema.id and (o.left, o.right) == (left, right) for _, o in _named(ddl, name)):
         raise QueryError(f"operator {name} already exists", "42723")
-    made = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
-    await _put(ddl, routine, [*routine.operators, made])
+    operator = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
+    await _put(ddl, routine, [*routine.operators, operator])
     return "CREATE OPERATOR"
 
 
@@ -113,8 +113,8 @@ def _named(ddl: Ddl, name: str) -> list[tuple[Known, Operator]]:
 
 def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
     schema_name, name = split_name(ddl, names)
-    for place in ddl.search_path if schema_name is None else (schema_name,):
-        schema = ddl.catalog.schema_by_name(place)
+    for entry in ddl.search_path if schema_name is None else (schema_name,):
+        schema = ddl.catalog.schema_by_name(entry)
         for known in ddl.catalog.routines.named(name):
             if schema is not None and known.routine.schema_id == schema.id and known.row.proargtypes == types:
                 return known.routine
@@ -220,7 +220,7 @@ async def move_operator(ddl: Ddl, target: Node, schema_name: str) -> None:
     if schema.id == PG_TOAST:
         raise QueryError("cannot move objects into or out of TOAST schema", "0A000")
     if ddl.ctx.access is not None:
-        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
+        ownership.check_create_in_schema(ddl.ctx.access, ddl.catalog, schema.id)
     await ddl.keep([("schema", schema.id)])
     sources = pgdata.CORE if schema.id == PG_CATALOG else ddl.catalog.sources((schema.name,)) - pgdata.CORE
     taken = [(row.oprleft, row.oprright) for row in pgdata.operators_named(operator.name, sources)]
@@ -242,12 +242,12 @@ def _require_owner(ddl: Ddl, operator: Operator) -> None:
         raise QueryError(f"must be owner of operator {operator.name}", "42501")
 
 
-async def leave_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
+async def reassign_or_drop_operators(ddl: Ddl, roles: set[int], owner: int | None) -> None:
     """Transfer the operators of these roles to `owner`, or drop them if it is None."""
     for routine in ddl.catalog.routines.called():
         if any(operator.owner in roles for operator in routine.operators):
-            left = [o for o in routine.operators if owner is not None or o.owner not in roles]
-            await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in left])
+            remaining = [o for o in routine.operators if owner is not None or o.owner not in roles]
+            await _put(ddl, routine, [replace(o, owner=owner) if o.owner in roles else o for o in remaining])
 
 
 async def drop_operators_in(ddl: Ddl, schemas: Collection[int]) -> None:

@@ -63,12 +63,12 @@ def _function(ddl: Ddl, names: list[str]) -> Routine:
             if routine.result_type != oids.TRIGGER:
                 raise QueryError(f"function {name} must return type trigger", "42P17")
             return routine
-    own = trigger_function(name)
-    if own is not None:
-        brought = extension_of(own.id)
-        places = [schema] if schema else ["pg_catalog", *ddl.search_path]
-        if brought in ddl.catalog.sources(places) if brought else "pg_catalog" in places:
-            return own
+    built_in = trigger_function(name)
+    if built_in is not None:
+        extension = extension_of(built_in.id)
+        schemas = [schema] if schema else ["pg_catalog", *ddl.search_path]
+        if extension in ddl.catalog.sources(schemas) if extension else "pg_catalog" in schemas:
+            return built_in
     raise QueryError(f"function {'.'.join(names)}() does not exist", "42883")
 
 
@@ -228,7 +228,7 @@ def _check_replaced(ddl: Ddl, table: Table, old: Trigger, *, allowed: bool) -> N
     what = f'trigger "{old.name}" for relation "{table.name}"'
     if not allowed:
         raise QueryError(f"{what} already exists", "42710")
-    if _source(ddl, table, old) is not None:
+    if _cloned_from(ddl, table, old) is not None:
         raise QueryError(f"{what} is an internal or a child trigger", "42710")
     if old.constraint:
         raise QueryError(f"{what} is a constraint trigger", "42710")
@@ -246,10 +246,10 @@ async def _make_room(ddl: Ddl, table: Table, new: Trigger, replaced: int | None)
         await _make_room(ddl, partition, new, None if own is None else own.oid)
 
 
-def _source(ddl: Ddl, table: Table | View, trigger: Trigger) -> Table | None:
+def _cloned_from(ddl: Ddl, table: Table | View, trigger: Trigger) -> Table | None:
     """The partitioned table from which a trigger was cloned, or None if it is the table's own."""
-    above = None if isinstance(table, View) or table.bound is None else ddl.catalog.table_by_id(table.bound.parent)
-    return above if above is not None and any(t.oid == trigger.parent for t in above.triggers) else None
+    parent = None if isinstance(table, View) or table.bound is None else ddl.catalog.table_by_id(table.bound.parent)
+    return parent if parent is not None and any(t.oid == trigger.parent for t in parent.triggers) else None
 
 
 def _transitions(node: Node) -> Iterable[dict[str, Any]]:
@@ -292,7 +292,7 @@ async def drop_trigger(ddl: Ddl, node: Node) -> str:
             raise QueryError(f'trigger "{name}" for table "{relation}" does not exist', "42704")
         table = await ddl.lock_exclusively(found)
         gone = _named(table, name)
-        above = _source(ddl, table, gone)
+        above = _cloned_from(ddl, table, gone)
         if above is not None:
             needs = f"trigger {name} on table {above.name}"
             message = f"cannot drop trigger {name} on table {table.name} because {needs} requires it"
@@ -307,7 +307,7 @@ async def rename_trigger(ddl: Ddl, node: Node, name: str) -> None:
     """Rename a trigger and its clones in the table's partitions."""
     table = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     old = _named(table, node["subname"])
-    parent = _source(ddl, table, old)
+    parent = _cloned_from(ddl, table, old)
     if parent is not None:
         raise QueryError(
             f'cannot rename trigger "{old.name}" on table "{table.name}"',
@@ -354,14 +354,14 @@ ENABLED: Final = {
 
 async def enable_triggers(ddl: Ddl, table: Table, command: Node) -> Table:
     """Execute ALTER TABLE ... ENABLE or DISABLE TRIGGER. ALL also affects foreign key checks."""
-    kind, chosen = command["subtype"], _switched(table, command)
+    kind, chosen = command["subtype"], _selected_triggers(table, command)
     changed = await _put(ddl, table, [replace(t, enabled=ENABLED[kind]) if t in chosen else t for t in table.triggers])
     if not kind.endswith("All"):
         return changed
     return await switch_foreign_keys(ddl, changed, command)
 
 
-def _switched(table: Table, command: Node) -> Sequence[Trigger]:
+def _selected_triggers(table: Table, command: Node) -> Sequence[Trigger]:
     if "sources" in command:
         return [trigger for trigger in table.triggers if trigger.parent in command["sources"]]
     return [_named(table, command["name"])] if "name" in command else table.triggers
@@ -369,4 +369,4 @@ def _switched(table: Table, command: Node) -> Sequence[Trigger]:
 
 def switch_for_partitions(table: Table, command: Node) -> Node:
     """Adapt an ENABLE or DISABLE TRIGGER command for the table's partitions, where it applies to the clones."""
-    return {**command, "sources": [trigger.oid for trigger in _switched(table, command)]}
+    return {**command, "sources": [trigger.oid for trigger in _selected_triggers(table, command)]}

@@ -39,8 +39,8 @@ from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.expressions import retyped
 from shardforge.sql.ddl.indexes.create_index import require_class
-from shardforge.sql.ddl.indexes.exclusions import operators_again
-from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.indexes.exclusions import reresolve_operators
+from shardforge.sql.ddl.indexes.statistics import rewrite_statistics_expressions
 from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.ddl.privileges.policies import check_no_policy
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
@@ -74,7 +74,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     """Change the types of columns. The table is rewritten unless all stored values remain valid."""
     columns: dict[int, Retyped] = {}
     for command in commands:
-        found = _retyped(ddl, table, command)
+        found = _plan_type_change(ddl, table, command)
         if found.old.id in columns:
             raise QueryError(f'cannot alter type of column "{found.old.name}" twice', "0A000")
         columns[found.old.id] = found
@@ -86,25 +86,25 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     for column in columns.values():
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
-    written = {i: column for i, column in columns.items() if not column.kept}
-    new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns)))
-    if written:  # the rewrite regenerates all keys
-        new = _with_new_keys(ddl, new, set(written))
+    rewritten = {i: column for i, column in columns.items() if not column.kept}
+    new = with_text_order(ddl, table, _rebind_dependents(ddl, table, new, set(columns)))
+    if rewritten:  # the rewrite regenerates all keys
+        new = _with_new_keys(ddl, new, set(rewritten))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     _check_foreign_keys(ddl, new, set(columns))
-    if not written:
+    if not rewritten:
         await ddl.lock_exclusively(table)
         new = await ddl.revise(new)
     else:
-        placed = {part.column_id for part in table.indexes[0].columns}
-        is_numbered = new.indexes[0].id != table.indexes[0].id
-        if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
+        key_columns = {part.column_id for part in table.indexes[0].columns}
+        gets_row_id = new.indexes[0].id != table.indexes[0].id
+        if gets_row_id or any(i in key_columns and is_volatile(column.value) for i, column in rewritten.items()):
             # An online rewrite recomputes a row's new key to apply concurrent changes. That is impossible if the key is
             # a newly allocated row number or comes from a volatile expression.
             await ddl.lock_exclusively(table)
-        values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
+        values = {i: _evaluator(ddl, table, column) for i, column in rewritten.items()}
         new = await rewrite_columns(ddl, table, new, values)
-    await retext_statistics(ddl, table, new)
+    await rewrite_statistics_expressions(ddl, table, new)
     for column in columns.values():
         # Check again: a dependent definition may have been added before the exclusive lock was taken.
         _check_unused(ddl, table, column.old)
@@ -115,7 +115,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     return new
 
 
-def read_by_using(commands: list[Node]) -> list[Node]:
+def drops_read_by_using(commands: list[Node]) -> list[Node]:
     """The DROP COLUMN commands whose columns a USING in the same statement may read. They run after the type change."""
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     using = [command["def"]["ColumnDef"].get("raw_default") for command in retyped]
@@ -129,7 +129,7 @@ def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
     return CopiedColumn(value) if column.assigned and is_convertible(column.old, column.new) else value
 
 
-def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
+def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
     column = build.existing_column(table, command["name"])
     check_not_in_key(ddl, table, column, "alter")
     node = command["def"]["ColumnDef"]
@@ -159,18 +159,18 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
 def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
     """Raises: 0A000 if a definition depends on the column."""
     check_not_filtered(ddl, table, column)
-    mentions = ReverseIndex(ddl.catalog)
-    check_no_policy(table, column.id, column.name, [other for other, _, _ in mentions.policies(table.id)])
-    for relation, view in mentions.queries(table.id):
+    dependents = ReverseIndex(ddl.catalog)
+    check_no_policy(table, column.id, column.name, [other for other, _, _ in dependents.policies(table.id)])
+    for relation, view in dependents.queries(table.id):
         if (table.id, column.id) in view.depends_on_columns:
             raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
-    for holder, rule in mentions.rules(table.id):
+    for holder, rule in dependents.rules(table.id):
         if (table.id, column.id) in rule.depends_on_columns:
             raise _used("by a view or rule", f"rule {rule.name} on {describe(ddl, holder)}", column)
     for trigger in table.triggers:
         if names_column(trigger, column):
             raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
-    for routine in mentions.bodies(table.id):
+    for routine in dependents.bodies(table.id):
         if routine.uses is not None and (table.id, column.id) in routine.uses.columns:
             raise _used("by a function or procedure", describe(ddl, routine), column)
 
@@ -253,7 +253,7 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
+def _rebind_dependents(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
     """Rebind the table's checks and indexes to the new types. Raises the same errors as creating them would."""
     indexes = tuple(
         index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index)
@@ -274,7 +274,7 @@ def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index) -> Index:
         else expressions.predicate(ddl, new, retyped(ddl, old, new, before.predicate)),
         columns=tuple(_rebound_part(ddl, old, new, before.method, part) for part in before.columns),
     )
-    return replace(index, exclusion=operators_again(ddl, index))
+    return replace(index, exclusion=reresolve_operators(ddl, index))
 
 
 def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexColumn) -> IndexColumn:
@@ -292,11 +292,11 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
         if method not in ("btree", "hash") and not after.operator_class:
             require_class(method, after.type_oid, CORE | {found.name for found in ddl.catalog.extensions})
         if after.operator_class:
-            named = class_named(method, after.operator_class, after.type_oid)
-            if named == default_class(method, after.type_oid):
+            operator_class = class_named(method, after.operator_class, after.type_oid)
+            if operator_class == default_class(method, after.type_oid):
                 after = replace(after, operator_class="")
-    shown = before.collation or collation_below(old, before)
-    if before.collation and shown == (collation_below(new, after) or "default"):
+    old_collation = before.collation or collation_below(old, before)
+    if before.collation and old_collation == (collation_below(new, after) or "default"):
         after = replace(after, collation="")
     return after
 

@@ -27,9 +27,9 @@ from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
-    contains_nulls,
     evaluator,
     has_rows,
+    null_values_error,
     verify_check,
     verify_virtual,
 )
@@ -37,8 +37,8 @@ from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.statements import carry_out, drop_users, remove
-from shardforge.sql.ddl.replication.dependents import naming_column
+from shardforge.sql.ddl.drop.statements import carry_out, drop_dependents, remove
+from shardforge.sql.ddl.replication.dependents import publications_using_column
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
@@ -66,22 +66,22 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
         )
         return table
     definition = Definition()
-    wanted = read_column(ddl, node, table.name, definition)
+    column_def = read_column(ddl, node, table.name, definition)
     definition.merge_repeated()
     extras = build.Extras()
     before = table
-    table = await build.add_column(ddl, table, wanted, extras)
-    table = build.add_default(ddl, table, wanted, extras.sequences)
-    table = build.add_generated(ddl, table, wanted)
+    table = await build.add_column(ddl, table, column_def, extras)
+    table = build.add_default(ddl, table, column_def, extras.sequences)
+    table = build.add_generated(ddl, table, column_def)
     if not node.get("inherited"):
         table = with_not_nulls(ddl, table, definition.not_nulls, parents_of(ddl.catalog, table))
     check_not_member(ddl, before, table.columns)
-    column = build.existing_column(table, wanted.name)
+    column = build.existing_column(table, column_def.name)
     if column.default is not None or column.generated is not None or column.identity:
         refuse_stored(ddl, before)  # stored values of this row type would not get the new field's value
     await ddl.put(*extras.sequences)
     async with values_follow(ddl, before, fields_of(table)):
-        table = await _store_column(ddl, before, table, wanted)
+        table = await _store_column(ddl, before, table, column_def)
     if (padded := with_own_rows(ddl, before, table)) != table:
         table = await ddl.revise(padded)
     for check in definition.checks:
@@ -96,9 +96,9 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     return table
 
 
-async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefinition) -> Table:
+async def _store_column(ddl: Ddl, old: Table, new: Table, column_def: ColumnDefinition) -> Table:
     """Give existing rows a value for the new column, either through `Column.missing` or by a rewrite."""
-    column = build.existing_column(new, wanted.name)
+    column = build.existing_column(new, column_def.name)
     new = replace(new, layouts=(*new.layouts, build.row_layout(new)))
     if column.virtual:
         await ddl.lock_exclusively(old)
@@ -113,7 +113,7 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, wanted: ColumnDefiniti
         missing = value.function(())
     if missing is None:
         if column.not_null and await has_rows(ddl, old):
-            raise contains_nulls(ddl, new, column.name)
+            raise null_values_error(ddl, new, column.name)
         return await ddl.revise(new)
     text = output_function(column.type_oid, STORED_TEXT)(missing)
     return await ddl.revise(build.replace_column(new, replace(column, missing=text)))
@@ -160,13 +160,13 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
     for other in expressions.generated_from(ddl, table, column):
         plan.columns[table.id, other.id] = (table, other)
         plan.reports.append((f"column {other.name} of {describe(ddl, table)}", what))
-    for publication in naming_column(ddl, table, column):
+    for publication in publications_using_column(ddl, table, column):
         plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
-    along = [] if command.get("only") else list(_dropped_along(ddl, table, name))
+    inherited_drops = [] if command.get("only") else list(_inherited_drops(ddl, table, name))
     if (table.id, column.id) in ddl.catalog.parts.owned_sequences:
         # The descendants' columns are dropped next, so their defaults must not block dropping the owned sequence.
-        plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
-    what = "desired object(s)" if along else what
+        plan.defaults = {(child.id, child_column.id): (child, child_column) for child, child_column in inherited_drops}
+    what = "desired object(s)" if inherited_drops else what
     await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
     # Fail if the drop cascaded to an extension. The error rolls back the drop, which included the extension's tables.
     for extension in plan.extensions.values():
@@ -174,18 +174,18 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
     return ddl.existing_table(table.id)
 
 
-def _dropped_along(ddl: Ddl, table: Table, name: str) -> Iterator[tuple[Table, Column]]:
+def _inherited_drops(ddl: Ddl, table: Table, name: str) -> Iterator[tuple[Table, Column]]:
     """Yield the partitions and descendants that lose a column along with the table, each with its own column."""
     lost_parents: Counter[int] = Counter()
-    waiting = [table]
-    while waiting:
-        parent = waiting.pop()
-        for heir in (*partitions_of(ddl.catalog, parent), *children_of(ddl.catalog, parent)):
-            own = build.column_named(heir, name)
-            lost_parents[heir.id] += 1
-            if own and (heir.bound or column_descent(heir, own) == Descent(lost_parents[heir.id], local=False)):
-                yield heir, own
-                waiting.append(heir)
+    stack = [table]
+    while stack:
+        parent = stack.pop()
+        for child in (*partitions_of(ddl.catalog, parent), *children_of(ddl.catalog, parent)):
+            own = build.column_named(child, name)
+            lost_parents[child.id] += 1
+            if own and (child.bound or column_descent(child, own) == Descent(lost_parents[child.id], local=False)):
+                yield child, own
+                stack.append(child)
 
 
 # ---- defaults and identity -----------------------------------------------------------------------
@@ -221,24 +221,24 @@ async def add_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     """ADD GENERATED ... AS IDENTITY."""
     column = build.existing_column(table, command["name"])
     node = command["def"]["Constraint"]
-    place = f'column "{column.name}" of relation "{table.name}"'
+    subject = f'column "{column.name}" of relation "{table.name}"'
     if column.type_oid not in (20, 21, 23):  # bigint, smallint, integer
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if not column.not_null:
-        raise QueryError(f"{place} must be declared NOT NULL before identity can be added", "55000")
+        raise QueryError(f"{subject} must be declared NOT NULL before identity can be added", "55000")
     build.require_valid_not_null(table, column)
     if column.identity:
-        raise QueryError(f"{place} is already an identity column", "55000")
+        raise QueryError(f"{subject} is already an identity column", "55000")
     if column.default is not None:
-        raise QueryError(f"{place} already has a default value", "55000")
-    wanted = ColumnDefinition(
+        raise QueryError(f"{subject} already has a default value", "55000")
+    column_def = ColumnDefinition(
         column.name,
         column.type_oid,
         -1,
         identity=node["generated_when"],
         identity_options=node.get("options", []),
     )
-    sequence = await build.owned_sequence(ddl, table, wanted, column.id, build.Extras())
+    sequence = await build.owned_sequence(ddl, table, column_def, column.id, build.Extras())
     await ddl.put(sequence)
     changed = replace(column, identity=node["generated_when"])
     return await ddl.revise(build.replace_column(table, changed))
@@ -273,6 +273,6 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     table = await ddl.revise(build.replace_column(table, replace(column, identity="")))
     what = describe(ddl, sequence)
-    await drop_users(ddl, DropPlan(parts={(sequence.id, 0): what}), what, cascade=False)
+    await drop_dependents(ddl, DropPlan(parts={(sequence.id, 0): what}), what, cascade=False)
     await remove(ddl, DropPlan(relations={sequence.id: sequence}))
     return ddl.existing_table(table.id)

@@ -56,31 +56,31 @@ async def add_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     return table
 
 
-async def _with_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+async def _with_check(ddl: Ddl, table: Table, definition: CheckDefinition) -> Table:
     """Return the table with a new CHECK. If the table inherits the same CHECK, mark that one as local instead."""
-    for place, own in enumerate(table.checks):
-        if own.name == wanted.name and not check_descent(table, own).local:
-            table = await build.restate_check(ddl, table, wanted)
-            if table.checks[place].validated and not own.validated:
-                await verify_check(ddl, table, own)
-            return with_check_descent(table, own, Descent(check_descent(table, own).parents))
-    table = await build.add_check(ddl, table, wanted)
-    if wanted.validated:
+    for position, existing in enumerate(table.checks):
+        if existing.name == definition.name and not check_descent(table, existing).local:
+            table = await build.restate_check(ddl, table, definition)
+            if table.checks[position].validated and not existing.validated:
+                await verify_check(ddl, table, existing)
+            return with_check_descent(table, existing, Descent(check_descent(table, existing).parents))
+    table = await build.add_check(ddl, table, definition)
+    if definition.validated:
         await verify_check(ddl, table, table.checks[-1])
     return table
 
 
-async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition) -> Table:
+async def add_foreign_key(ddl: Ddl, table: Table, definition: ForeignKeyDefinition) -> Table:
     """Add a foreign key and, unless it is NOT VALID, validate the existing rows."""
     extras = build.Extras()
-    await build.add_foreign_key(ddl, table, wanted, extras)  # a dry run, to validate the names before locking
+    await build.add_foreign_key(ddl, table, definition, extras)  # a dry run, to validate the names before locking
     for target in extras.targets.values():
         await keep_referenced(ddl, target)
     extras = build.Extras()
-    table = await build.add_foreign_key(ddl, table, wanted, extras)
+    table = await build.add_foreign_key(ddl, table, definition, extras)
     key = table.foreign_keys[-1]
     target = extras.targets.get(key.target, table)
-    if wanted.validated:
+    if definition.validated:
         await verify_foreign_key(ddl, table, key, target)
     table = replace(table, version=table.version + 1)
     await ddl.put(table, *extras.targets.values())
@@ -118,12 +118,12 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
     return await _add_primary_key(ddl, table, wanted)
 
 
-def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
+def _existing_index(ddl: Ddl, table: Table, definition: KeyDefinition) -> Index:
     if table.partitioning is not None:
         raise QueryError("ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables", "0A000")
-    index = next((i for i in table.indexes if i.name == wanted.using_index), None)
+    index = next((i for i in table.indexes if i.name == definition.using_index), None)
     if index is None:
-        raise QueryError(f'index "{wanted.using_index}" does not exist', "42704")
+        raise QueryError(f'index "{definition.using_index}" does not exist', "42704")
     if index.constraint:
         raise QueryError(f'index "{index.name}" is already associated with a constraint', "55000")
     if index.state != "public":
@@ -142,12 +142,12 @@ def _existing_index(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Index:
     return index
 
 
-async def _add_primary_key(ddl: Ddl, old: Table, wanted: KeyDefinition) -> Table:
+async def _add_primary_key(ddl: Ddl, old: Table, definition: KeyDefinition) -> Table:
     """Rewrite the table so that its rows are keyed by the primary key instead of the hidden row number."""
     if build.primary_key(old) is not None:
         raise QueryError(f'multiple primary keys for table "{old.name}" are not allowed', "42P16")
     bare = replace(old, columns=tuple(c for c in old.columns if not c.hidden), indexes=old.indexes[1:])
-    new = await build.add_key(ddl, bare, wanted)
+    new = await build.add_key(ddl, bare, definition)
     new = replace(new, layouts=(build.row_layout(new),))
     check_shard_key(new, new.sharding)
     return await rewrite(ddl, old, new, copied_columns(old, new))
@@ -155,7 +155,7 @@ async def _add_primary_key(ddl: Ddl, old: Table, wanted: KeyDefinition) -> Table
 
 def check_shard_key(table: Table, sharding: Sharding) -> None:
     """Raise 42P16 unless the primary key contains the shard key, which is part of every row's key."""
-    key = build.placing_key(table)
+    key = build.storage_key(table)
     if key is None:
         return
     parts = {part.column_id for part in key.columns}

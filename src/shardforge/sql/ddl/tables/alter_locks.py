@@ -13,7 +13,7 @@ from shardforge.sql.ddl.context import Node
 from shardforge.sql.ddl.tables.not_null import VALIDATE
 from shardforge.sql.ddl.tables.storage_options import named_options
 
-_BESIDE_WRITERS: Final = frozenset(
+_ALLOW_CONCURRENT_WRITES: Final = frozenset(
     {"AT_ValidateConstraint", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_ClusterOn", "AT_DropCluster"}
     | {"AT_AttachPartition", "AT_DetachPartitionFinalize", VALIDATE}
 )
@@ -31,7 +31,7 @@ def _mode_of(command: Node) -> TableLockMode:
     subtype = command["subtype"]
     if subtype in ("AT_SetRelOptions", "AT_ResetRelOptions") and named_options(command).isdisjoint(_EXCLUSIVE_OPTIONS):
         return TableLockMode.SHARE_UPDATE_EXCLUSIVE
-    if subtype in _BESIDE_WRITERS or detaches_concurrently(command):
+    if subtype in _ALLOW_CONCURRENT_WRITES or detaches_concurrently(command):
         return TableLockMode.SHARE_UPDATE_EXCLUSIVE
     if subtype.startswith(_TRIGGER_SWITCHES):
         return TableLockMode.SHARE_ROW_EXCLUSIVE

@@ -29,7 +29,7 @@ from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
 
-_PLACING: Final = frozenset({"shard_key", "sharding"})
+_SHARDING_OPTIONS: Final = frozenset({"shard_key", "sharding"})
 
 
 def _check_shard_column(column: Column) -> None:
@@ -61,11 +61,11 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     If RESET leaves neither, the table gets the configured default sharding.
     """
     options = changed_options(table.options, command)
-    named = _PLACING & named_options(command)
+    named = _SHARDING_OPTIONS & named_options(command)
     if command["subtype"] == "AT_ResetRelOptions":
         named &= {option.partition("=")[0] for option in table.options}
     elif named:
-        options = {name: value for name, value in options.items() if name not in _PLACING - named}
+        options = {name: value for name, value in options.items() if name not in _SHARDING_OPTIONS - named}
     new = replace(table, options=kept(options))
     if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
         new = replace(new, sharding=sharding)
@@ -174,12 +174,12 @@ async def set_replica_identity(ddl: Ddl, table: Table, command: Node) -> Table:
     node = command["def"]["ReplicaIdentityStmt"]
     name = node.get("name")
     if name is not None:
-        _check_identifies(table, index_named(ddl, table, name))
+        _check_replica_identity(table, index_named(ddl, table, name))
     indexes = tuple(replace(index, replica_identity=index.name == name) for index in table.indexes)
     return await ddl.revise(replace(table, indexes=indexes, replica_identity=node["identity_type"]))
 
 
-def _check_identifies(table: Table, index: Index) -> None:
+def _check_replica_identity(table: Table, index: Index) -> None:
     """Raise 42809 or 0A000 unless the index identifies every row uniquely at all times."""
     if not index.admits_once:
         raise QueryError(f'cannot use non-unique index "{index.name}" as replica identity', "42809")

@@ -24,14 +24,14 @@ from shardforge.sql.ddl.alter_object import ALTERED_KINDS, find_altered
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.names import find, range_var, refuse_kind, sql_words
+from shardforge.sql.ddl.names import find, range_var, sql_words, wrong_kind_error
 from shardforge.sql.ddl.privileges.policies import SWITCHES, switch_row_security
 from shardforge.sql.ddl.routines.triggers import ENABLED, enable_triggers
 from shardforge.sql.ddl.tables import alter_columns as columns
 from shardforge.sql.ddl.tables import alter_constraints as constraints
 from shardforge.sql.ddl.tables import alter_options as options
 from shardforge.sql.ddl.tables import generated_columns, not_null, typed_tables
-from shardforge.sql.ddl.tables.alter_column_type import alter_types, read_by_using
+from shardforge.sql.ddl.tables.alter_column_type import alter_types, drops_read_by_using
 from shardforge.sql.ddl.tables.alter_locks import lock_mode
 from shardforge.sql.ddl.tables.drop_constraint import drop_constraint
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -40,12 +40,12 @@ from shardforge.sql.ddl.tables.partition_changes import (
     attach_index,
     attach_partition,
     before_detaching,
+    commands_for_partitions,
     detach_partition,
     for_partition,
-    passed_commands,
 )
 from shardforge.sql.ddl.tables.partition_rules import check_commands
-from shardforge.sql.ddl.tables.partitions import pass_on, pass_on_losses
+from shardforge.sql.ddl.tables.partitions import pass_on, propagate_drops
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept
 from shardforge.sql.ddl.usertypes.composite_types import alter_composite
 from shardforge.sql.ddl.views.options import alter_view_options
@@ -56,7 +56,7 @@ _TYPE_PASS: Final = 1
 Command = Callable[[Ddl, Table, Node], Awaitable[Table]]
 
 
-async def _nothing(ddl: Ddl, table: Table, command: Node) -> Table:
+async def _no_op(ddl: Ddl, table: Table, command: Node) -> Table:
     return table
 
 
@@ -89,7 +89,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_SetUnLogged": (5, options.set_logged),
     "AT_ClusterOn": (5, options.cluster_on),
     "AT_DropCluster": (5, options.cluster_on),
-    "AT_DropOids": (5, _nothing),
+    "AT_DropOids": (5, _no_op),
     "AT_ReplicaIdentity": (5, options.set_replica_identity),
     "AT_AttachPartition": (5, attach_partition),
     "AT_DetachPartition": (5, detach_partition),
@@ -109,7 +109,7 @@ _REWRITING: Final = frozenset(
 They can start under a weaker lock, and upgrade to the exclusive lock themselves when they need it.
 """
 
-_CHANGING_VALUES: Final = ("AT_AlterColumnType", "AT_SetExpression")
+_VALUE_CHANGING_COMMANDS: Final = ("AT_AlterColumnType", "AT_SetExpression")
 
 
 async def alter_table(ddl: Ddl, node: Node) -> str:
@@ -137,29 +137,29 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
     tag = await _alter(ddl, node)
     if commands[0]["subtype"] in ("AT_AttachPartition", "AT_DetachPartition"):
         return tag  # ATTACH and DETACH are always the only command, and the other partitions need no lock
-    now = ddl.catalog.table_by_id(found.id)
-    if now is not None and now.partitioning is not None:
+    updated = ddl.catalog.table_by_id(found.id)
+    if updated is not None and updated.partitioning is not None:
         if only:  # with ONLY, partitions lose the parent's dropped keys, but do not get its new keys
-            await pass_on(ddl, replace(found, indexes=(*found.indexes, *now.indexes)))
+            await pass_on(ddl, replace(found, indexes=(*found.indexes, *updated.indexes)))
         else:
-            await _alter_partitions(ddl, found, now, node)
+            await _alter_partitions(ddl, found, updated, node)
     return tag
 
 
 async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -> None:
     """Run the commands on each partition, then propagate the parent's new and dropped definitions."""
-    commands = passed_commands(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
-    if any(command["subtype"] in _CHANGING_VALUES for command in commands):
-        await pass_on_losses(ddl, before)  # a dropped key must not reject the new values
+    commands = commands_for_partitions(before, table, [item["AlterTableCmd"] for item in node["cmds"]])
+    if any(command["subtype"] in _VALUE_CHANGING_COMMANDS for command in commands):
+        await propagate_drops(ddl, before)  # a dropped key must not reject the new values
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table) if commands else ():
-            known = await ddl.lock(partition, ddl.strongest_lock(table))
-            own = [{"AlterTableCmd": for_partition(table, known, command)} for command in commands]
-            inner = {**node, "relation": range_var(ddl.catalog, known), "cmds": own}
+            locked = await ddl.lock(partition, ddl.strongest_lock(table))
+            partition_commands = [{"AlterTableCmd": for_partition(table, locked, command)} for command in commands]
+            inner = {**node, "relation": range_var(ddl.catalog, locked), "cmds": partition_commands}
             await _alter(ddl, inner)
-            now = ddl.catalog.table_by_id(partition.id)
-            if now is not None and now.partitioning is not None:
-                await _alter_partitions(ddl, known, now, inner)
+            updated = ddl.catalog.table_by_id(partition.id)
+            if updated is not None and updated.partitioning is not None:
+                await _alter_partitions(ddl, locked, updated, inner)
     await pass_on(ddl, before)
 
 
@@ -173,9 +173,9 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     if found is None:
         return tag
     if kind == "OBJECT_INDEX" and not isinstance(found, IndexRelation):
-        raise refuse_kind(found, "index")
+        raise wrong_kind_error(found, "index")
     if not isinstance(found, Table):
-        await _other_relation(ddl, found, commands)
+        await _alter_other_relation(ddl, found, commands)
         return tag
     if found.query is not None:
         _check_materialized(found, commands)
@@ -183,7 +183,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
         if command["subtype"] not in _COMMANDS and command["subtype"] not in ("AT_ChangeOwner", "AT_AlterColumnType"):
             raise unsupported(f"ALTER TABLE ... {_action(command['subtype'])}")
     mode = lock_mode(commands)
-    if mode is TableLockMode.ACCESS_EXCLUSIVE and await _admits_writers(ddl, found, commands):
+    if mode is TableLockMode.ACCESS_EXCLUSIVE and await _can_rewrite_online(ddl, found, commands):
         mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
     if commands[0]["subtype"] == "AT_DetachPartition":
         await before_detaching(ddl, found, commands[0])
@@ -193,8 +193,8 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     if has_children(table) and not has_children(found):
         raise OutdatedError
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
-    late = read_by_using(commands)
-    for command in sorted(commands, key=lambda one: (_TYPE_PASS, True) if one in late else (_pass(one), False)):
+    late = drops_read_by_using(commands)
+    for command in sorted(commands, key=lambda one: (_TYPE_PASS, True) if one in late else (_pass_number(one), False)):
         if command["subtype"] == "AT_AlterColumnType":
             if command is retyped[0]:
                 table = await alter_types(ddl, table, retyped)
@@ -209,7 +209,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     return tag
 
 
-_OF_MATERIALIZED: Final = frozenset(
+_MATERIALIZED_VIEW_COMMANDS: Final = frozenset(
     {"AT_ChangeOwner", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_SetStorage", "AT_SetRelOptions"}
     | {"AT_ResetRelOptions", "AT_DropCluster", "AT_ClusterOn", "AT_SetTableSpace"}
 )
@@ -217,7 +217,7 @@ _OF_MATERIALIZED: Final = frozenset(
 
 def _check_materialized(view: Table, commands: list[Node]) -> None:
     for command in commands:
-        if command["subtype"] not in _OF_MATERIALIZED:
+        if command["subtype"] not in _MATERIALIZED_VIEW_COMMANDS:
             action = _action(command["subtype"])
             raise QueryError(
                 f'ALTER action {action} cannot be performed on relation "{view.name}"',
@@ -226,7 +226,7 @@ def _check_materialized(view: Table, commands: list[Node]) -> None:
             )
 
 
-def _pass(command: Node) -> int:
+def _pass_number(command: Node) -> int:
     """The pass in which a command runs. Drops come first, and new defaults come after type changes."""
     subtype = command["subtype"]
     if subtype == "AT_AlterColumnType":
@@ -236,7 +236,7 @@ def _pass(command: Node) -> int:
     return _COMMANDS[subtype][0] if subtype in _COMMANDS else 5
 
 
-async def _admits_writers(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
+async def _can_rewrite_online(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
     """Whether to rewrite the table online, that is, without blocking writers.
 
     The table must be large. The command must also be the only work of its transaction, because concurrent writers would
@@ -294,7 +294,7 @@ async def _change_owner(ddl: Ddl, table: Table, command: Node) -> Table:
     return changed
 
 
-async def _other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, commands: list[Node]) -> None:
+async def _alter_other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, commands: list[Node]) -> None:
     for command in commands:
         subtype = command["subtype"]
         if isinstance(found, IndexRelation) and subtype == "AT_AttachPartition":

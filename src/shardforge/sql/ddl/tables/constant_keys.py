@@ -32,7 +32,7 @@ def _folded(ddl: Ddl, expression: tree.Expression, inside: frozenset[int]) -> tr
     match folded:
         case tree.Call(strict=True) if any(_is(arg, None) for arg in folded.args):
             return tree.Const(None, folded.type)
-        case tree.Call(strict=False) if folded.proc not in inside and (body := _body(ddl, folded)) is not None:
+        case tree.Call(strict=False) if folded.proc not in inside and (body := _inlined_body(ddl, folded)) is not None:
             return _folded(ddl, body, inside | {folded.proc})
         case tree.BoolOp(op="and" | "or"):
             return next((arg for arg in folded.args if _is(arg, folded.op == "or")), folded)
@@ -51,7 +51,7 @@ def _is(expression: tree.Expression, value: bool | None) -> bool:
     return isinstance(expression, tree.Const) and expression.value is value
 
 
-def _body(ddl: Ddl, call: tree.Call) -> tree.Expression | None:
+def _inlined_body(ddl: Ddl, call: tree.Call) -> tree.Expression | None:
     """A SQL function's body with the call's arguments substituted, or None unless PostgreSQL would inline it."""
     known = ddl.catalog.routines.get(call.proc)
     body = None if known is None else inlined(known.routine, expressions.environment(ddl))

@@ -37,7 +37,7 @@ from shardforge.sql.ddl.tables.definition import (
     read_constraint,
 )
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.inheritance import merge, read_parents, tell_parents, with_heritage
+from shardforge.sql.ddl.tables.inheritance import merge, read_parents, register_with_parents, with_inherited_definitions
 from shardforge.sql.ddl.tables.like import COMMENTS, STATISTICS, copy_like, finish_like
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_indexes
@@ -63,7 +63,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
         return "CREATE TABLE"
     options = read_options(node.get("options", []))
     definition = Definition()
-    parent = await _parent(ddl, node)
+    parent = await _lock_partition_parent(ddl, node)
     if parent is not None:
         check_persistence(parent, temporary=bool(schema.temporary_session), verb="create")
         partitions.inherited(parent, definition)
@@ -86,27 +86,27 @@ async def create_table(ddl: Ddl, node: Node) -> str:
             case _:
                 raise unsupported("this element of CREATE TABLE")
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
-    heritage = merge(ddl, parents, definition) if parents else None
+    inherited = merge(ddl, parents, definition) if parents else None
     table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
     table = with_not_nulls(ddl, table, definition.not_nulls, parents if parent is None else [parent])
-    if heritage is not None:
-        table = await with_heritage(ddl, table, heritage)
+    if inherited is not None:
+        table = await with_inherited_definitions(ddl, table, inherited)
     table = replace(table, on_commit=_on_commit(schema, node.get("oncommit")), of_type=of_type.id if of_type else 0)
-    for source, wanted in likes:
-        table = await finish_like(ddl, table, source, wanted)
+    for source, like_options in likes:
+        table = await finish_like(ddl, table, source, like_options)
     check_indexes(table)
     bound = None if parent is None else await partitions.read_bound(ddl, parent, name, node["partbound"])
     await _write(ddl, table, extras)
-    for source, wanted in likes:
-        if wanted & STATISTICS:
-            await copy_statistics(ddl, source, table, comments=bool(wanted & COMMENTS))
+    for source, like_options in likes:
+        if like_options & STATISTICS:
+            await copy_statistics(ddl, source, table, comments=bool(like_options & COMMENTS))
     if parent is not None and bound is not None:
         await partitions.join(ddl, parent, table, bound, empty=True)
-    await tell_parents(ddl, table, parents)
+    await register_with_parents(ddl, table, parents)
     return "CREATE TABLE"
 
 
-async def _parent(ddl: Ddl, node: Node) -> Table | None:
+async def _lock_partition_parent(ddl: Ddl, node: Node) -> Table | None:
     """Resolve and lock the parent named by PARTITION OF, if there is one."""
     if "partbound" not in node:
         return None
@@ -199,7 +199,7 @@ async def _build(
     for exclusion in definition.exclusions:
         table = await with_exclusion(ddl, table, exclusion)
     table = replace(table, sharding=sharding_for(ddl, table, options))
-    if build.placing_key(table) is None:
+    if build.storage_key(table) is None:
         table = build.add_rowid(ddl, table)
     table = replace(table, layouts=(build.row_layout(table),))
     for foreign_key in definition.foreign_keys:

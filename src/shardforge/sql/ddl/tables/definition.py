@@ -59,7 +59,7 @@ class ColumnDefinition:
             column.name,
             column.type_oid,
             column.typmod,
-            not_null=column.passes_not_null,
+            not_null=column.is_not_null_inherited,
             default_text=column.default,
             generated_text=column.generated,
             virtual=column.virtual,
@@ -166,14 +166,14 @@ class Definition:
 def _merged[Indexed: (KeyDefinition, ExclusionDefinition)](
     written: list[Indexed], is_same: Callable[[Indexed, Indexed], bool]
 ) -> list[Indexed]:
-    kept: list[Indexed] = []
+    merged: list[Indexed] = []
     for one in written:
-        earlier = next((other for other in kept if is_same(other, one)), None)
+        earlier = next((other for other in merged if is_same(other, one)), None)
         if earlier is None:
-            kept.append(one)
+            merged.append(one)
         else:
             earlier.name = earlier.name or one.name
-    return kept
+    return merged
 
 
 def _is_same_key(earlier: KeyDefinition, key: KeyDefinition) -> bool:
@@ -185,14 +185,14 @@ def _is_same_key(earlier: KeyDefinition, key: KeyDefinition) -> bool:
 
 def _is_same_exclusion(earlier: ExclusionDefinition, one: ExclusionDefinition) -> bool:
     facts = ("method", "elements", "predicate", "include", "deferrable", "initially_deferred")
-    return all(_unplaced(getattr(earlier, fact)) == _unplaced(getattr(one, fact)) for fact in facts)
+    return all(_without_locations(getattr(earlier, fact)) == _without_locations(getattr(one, fact)) for fact in facts)
 
 
-def _unplaced(node: object) -> object:
+def _without_locations(node: object) -> object:
     """A parse tree without its source locations, for comparison."""
     if isinstance(node, dict):
-        return {name: _unplaced(value) for name, value in node.items() if name != "location"}
-    return [_unplaced(item) for item in node] if isinstance(node, list | tuple) else node
+        return {name: _without_locations(value) for name, value in node.items() if name != "location"}
+    return [_without_locations(item) for item in node] if isinstance(node, list | tuple) else node
 
 
 def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDefinition:
@@ -214,10 +214,10 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
     return column
 
 
-def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owners: str) -> None:
+def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, table_kind: str) -> None:
     """Collect the options that a partition or typed table specifies for an inherited column.
 
-    `owners` is the name of that kind of table in error messages. Raises: 42703, 42701, 0A000.
+    `table_kind` is the name of that kind of table in error messages. Raises: 42703, 42701, 0A000.
     """
     name = node["colname"]
     column = next((known for known in into.columns if known.name == name), None)
@@ -226,21 +226,21 @@ def read_column_options(ddl: Ddl, node: Node, table: str, into: Definition, owne
     if name in into.with_options:
         raise QueryError(f'column "{name}" specified more than once', "42701")
     into.with_options.add(name)
-    given = [item["Constraint"] for item in node.get("constraints", [])]
-    for constraint in given:
-        if constraint["contype"] == "CONSTR_GENERATED" and column.generated_text and has_own_expressions(ddl):
+    constraints = [item["Constraint"] for item in node.get("constraints", [])]
+    for constraint in constraints:
+        if constraint["contype"] == "CONSTR_GENERATED" and column.generated_text and can_override_generated(ddl):
             check_same_kind(name, parent_virtual=column.virtual, virtual=constraint["generated_kind"] == "v")
         elif constraint["contype"] in ("CONSTR_IDENTITY", "CONSTR_GENERATED"):
             word = constraint["contype"].removeprefix("CONSTR_").lower()
-            raise QueryError(f"{word} columns are not supported on {owners}", "0A000")
-    if any(constraint["contype"] == "CONSTR_DEFAULT" for constraint in given):
+            raise QueryError(f"{word} columns are not supported on {table_kind}", "0A000")
+    if any(constraint["contype"] == "CONSTR_DEFAULT" for constraint in constraints):
         if column.generated_text is not None:
             raise QueryError(f'column "{name}" inherits from generated column but specifies default', "42611")
         column.default_text = None
-    _Constraints(table, column, into, nullability=None).read(given)
+    _Constraints(table, column, into, nullability=None).read(constraints)
 
 
-def has_own_expressions(ddl: Ddl) -> bool:
+def can_override_generated(ddl: Ddl) -> bool:
     """Whether a child table may override the expression of an inherited generated column."""
     return ddl.catalog.database.postgresql_version >= 16
 
@@ -248,8 +248,8 @@ def has_own_expressions(ddl: Ddl) -> bool:
 def check_same_kind(name: str, *, parent_virtual: bool, virtual: bool, sqlstate: str = "42611") -> None:
     """Raise unless a generated column is virtual in both a parent and its child, or in neither."""
     if parent_virtual != virtual:
-        above, own = ("VIRTUAL", "STORED") if parent_virtual else ("STORED", "VIRTUAL")
-        detail = f"Parent column is {above}, child column is {own}."
+        parent_kind, child_kind = ("VIRTUAL", "STORED") if parent_virtual else ("STORED", "VIRTUAL")
+        detail = f"Parent column is {parent_kind}, child column is {child_kind}."
         raise QueryError(f'column "{name}" inherits from generated column of different kind', sqlstate, detail=detail)
 
 
@@ -304,13 +304,13 @@ class _Constraints:
             kind = node["contype"]
             self.last_kind = self.last_kind if kind.startswith("CONSTR_ATTR_") else kind
             timing = timing | {kind} if kind.startswith("CONSTR_ATTR_") else set()
-            self._one(node)
+            self._read_one(node)
             for pair, message in _CONTRADICTIONS.items():
                 if timing.issuperset(pair):
                     raise QueryError(message, "42601", position=position_of(node))
         self._check_combination()
 
-    def _one(self, node: Node) -> None:
+    def _read_one(self, node: Node) -> None:
         column = self.column
         kind = node["contype"]
         if kind == "CONSTR_NULL":
@@ -405,12 +405,12 @@ def read_constraint(
     kind = node["contype"]
     name = node.get("conname")
     deferrable, deferred = bool(node.get("deferrable")), bool(node.get("initdeferred"))
-    own = [column] if column is not None else []
+    implied_columns = [column] if column is not None else []
     if kind in ("CONSTR_PRIMARY", "CONSTR_UNIQUE"):
         key = KeyDefinition(
             name,
             kind == "CONSTR_PRIMARY",
-            own or strings(node.get("keys", [])),
+            implied_columns or strings(node.get("keys", [])),
             strings(node.get("including", [])),
             node.get("indexname"),
             node.get("options", []),
@@ -432,7 +432,7 @@ def read_constraint(
     if kind == "CONSTR_FOREIGN":
         foreign_key = ForeignKeyDefinition(
             name,
-            own or strings(node["fk_attrs"]),
+            implied_columns or strings(node["fk_attrs"]),
             node["pktable"],
             strings(node.get("pk_attrs", [])),
             node.get("fk_del_action", "a"),

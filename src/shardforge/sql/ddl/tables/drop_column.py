@@ -12,7 +12,7 @@ from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.drop_index import remove_index
 from shardforge.sql.ddl.indexes.statistics import drop_statistics_with
-from shardforge.sql.ddl.replication.dependents import naming_column, unpublish
+from shardforge.sql.ddl.replication.dependents import publications_using_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow, with_own_rows
@@ -24,7 +24,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
     if column.id in table.sharding.shard_key:
         raise unsupported(f'dropping shard_key column "{column.name}"')
     await drop_statistics_with(ddl, table, column)
-    await unpublish(ddl, naming_column(ddl, table, column), (table.id,))
+    await unpublish(ddl, publications_using_column(ddl, table, column), (table.id,))
     # Drop the primary key last, because that rewrites the table and rebuilds all remaining indexes.
     for index in sorted(build.public_indexes(table), key=lambda one: one.primary):
         if index_uses(table, index, column.id):

@@ -18,8 +18,8 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
-from shardforge.sql.ddl.drop.statements import drop_users
-from shardforge.sql.ddl.indexes.drop_index import release_unique
+from shardforge.sql.ddl.drop.statements import drop_dependents
+from shardforge.sql.ddl.indexes.drop_index import drop_dependent_foreign_keys
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 
@@ -31,7 +31,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     for index in table.indexes:
         if index.constraint and index.name == name:
             what = f"constraint {name} on table {table.name}"
-            await release_unique(ddl, table, index, what, cascade=cascade)
+            await drop_dependent_foreign_keys(ddl, table, index, what, cascade=cascade)
             await _drop_users(ddl, table, index, what, cascade=cascade)
             current = ddl.existing_table(table.id)
             return await drop_key(ddl, current, index)
@@ -66,4 +66,4 @@ async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascad
         if index.constraint_oid in keys:
             plan.relations[relation.id] = relation
             plan.reports.append((describe(ddl, relation), what))
-    await drop_users(ddl, plan, what, cascade=cascade)
+    await drop_dependents(ddl, plan, what, cascade=cascade)

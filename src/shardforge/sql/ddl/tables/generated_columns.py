@@ -14,7 +14,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, evaluator, verify_virtual
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.replication.dependents import naming_column
+from shardforge.sql.ddl.replication.dependents import publications_using_column
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.text_orders import new_semantics
 
@@ -30,8 +30,8 @@ async def set_expression(ddl: Ddl, table: Table, command: Node) -> Table:
     column = build.existing_column(table, command["name"])
     if column.generated is None:
         raise QueryError(f'column "{column.name}" of relation "{table.name}" is not a generated column', "55000")
-    if column.virtual and naming_column(ddl, table, column):
-        raise _not_of_virtual(table, column, "SET", " in tables that are part of a publication")
+    if column.virtual and publications_using_column(ddl, table, column):
+        raise _virtual_column_error(table, column, "SET", " in tables that are part of a publication")
     column = replace(column, generated=expressions.generated(ddl, table, column, command["def"]))
     new = build.replace_column(table, replace(column, semantics=new_semantics(ddl, table, column)))
     if column.virtual:
@@ -44,7 +44,7 @@ async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
     """Execute DROP EXPRESSION [IF EXISTS], which keeps the stored values."""
     column = build.existing_column(table, command["name"])
     if column.virtual:
-        raise _not_of_virtual(table, column, "DROP")
+        raise _virtual_column_error(table, column, "DROP")
     if column.generated is None:
         text = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
         ddl.skip_missing(text, "55000", missing_ok=bool(command.get("missing_ok")))
@@ -52,7 +52,7 @@ async def drop_expression(ddl: Ddl, table: Table, command: Node) -> Table:
     return await ddl.revise(build.replace_column(table, replace(column, generated=None, semantics=None)))
 
 
-def _not_of_virtual(table: Table, column: Column, verb: str, where: str = "") -> QueryError:
+def _virtual_column_error(table: Table, column: Column, verb: str, where: str = "") -> QueryError:
     return QueryError(
         f"ALTER TABLE / {verb} EXPRESSION is not supported for virtual generated columns{where}",
         "0A000",

@@ -24,15 +24,15 @@ async def refuse_in_use(ddl: Ddl, table: Table, statement: str, *, with_partitio
     """Raise 55006 if an enclosing statement uses the table, or it has pending deferred checks or triggers."""
     context: ExecContext = ddl.ctx.execution
     if ddl.ctx.in_body and any(table.id in _tables_used(plan) for plan in context.running.values()):
-        raise _refusal(statement, table, "it is being used by active queries in this session")
+        raise _in_use_error(statement, table, "it is being used by active queries in this session")
     for pending in context.deferral.of_table(table.id):
-        if not await _is_settled(pending, context):
-            raise _refusal(statement, table, "it has pending trigger events")
+        if not await _passes_now(pending, context):
+            raise _in_use_error(statement, table, "it has pending trigger events")
     for partition in partitions_of(ddl.catalog, table) if with_partitions else ():
         await refuse_in_use(ddl, partition, statement, with_partitions=True)
 
 
-async def _is_settled(pending: Pending, context: ExecContext) -> bool:
+async def _passes_now(pending: Pending, context: ExecContext) -> bool:
     """Whether deferred work is a unique or exclusion check that now passes. As in PostgreSQL, it does not block DDL."""
     if not isinstance(pending.task.constraint, Timing):
         return False
@@ -53,5 +53,5 @@ def _tables_used(plan: nodes.Node) -> Iterator[int]:
             yield from (change.table.id for change in tables_of(node.change))
 
 
-def _refusal(statement: str, table: Table, reason: str) -> QueryError:
+def _in_use_error(statement: str, table: Table, reason: str) -> QueryError:
     return QueryError(f'cannot {statement} "{table.name}" because {reason}', "55006")

@@ -27,8 +27,8 @@ from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
     ColumnDefinition,
     Definition,
+    can_override_generated,
     check_same_kind,
-    has_own_expressions,
 )
 
 
@@ -73,32 +73,32 @@ def check_parent(ddl: Ddl, found: Table, *, temporary: bool) -> None:
 
 def merge(ddl: Ddl, parents: list[Table], into: Definition) -> InheritedDefinitions:
     """Merge the parents' columns and CHECKs into a definition by name, ahead of its own."""
-    found = InheritedDefinitions(parents)
+    inherited = InheritedDefinitions(parents)
     columns: dict[str, ColumnDefinition] = {}
     conflicts: dict[str, str] = {}
     for parent in parents:
         for column in build.visible_columns(parent):
-            known = columns.get(column.name)
-            if known is None:
+            existing = columns.get(column.name)
+            if existing is None:
                 columns[column.name] = ColumnDefinition.inherited(column)
-                found.columns[column.name] = Descent(1, local=False)
+                inherited.columns[column.name] = Descent(1, local=False)
             else:
-                _merge_inherited(ddl, known, column, conflicts, parent)
-                found.columns[column.name] = Descent(found.columns[column.name].parents + 1, local=False)
-    _merge_own(ddl, columns, into.columns, found, conflicts)
+                _merge_inherited(ddl, existing, column, conflicts, parent)
+                inherited.columns[column.name] = Descent(inherited.columns[column.name].parents + 1, local=False)
+    _merge_local_columns(ddl, columns, into.columns, inherited, conflicts)
     for name, message in conflicts.items():
         word = "generation expression" if columns[name].generated_text is not None else "default"
         raise QueryError(message, "42611", hint=f"To resolve the conflict, specify a {word} explicitly.")
     into.columns[:] = columns.values()
-    _merge_checks(ddl, parents, into, found)
-    return found
+    _merge_checks(ddl, parents, into, inherited)
+    return inherited
 
 
 def _type(column: Column | ColumnDefinition) -> tuple[int, int, int]:
     return column.type_oid, column.typmod, column.domain
 
 
-def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefinition, word: str) -> None:
+def _check_mergeable(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefinition, word: str) -> None:
     """Check that two merged columns have the same type and collation. Raises: 42804, 42P21."""
     if _type(known) != _type(other):
         types = [
@@ -114,7 +114,7 @@ def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefini
 
 
 def _merge_inherited(
-    ddl: Ddl, known: ColumnDefinition, column: Column, conflicts: dict[str, str], parent: Table
+    ddl: Ddl, merged: ColumnDefinition, column: Column, conflicts: dict[str, str], parent: Table
 ) -> None:
     """Merge a column inherited from several parents.
 
@@ -122,71 +122,71 @@ def _merge_inherited(
     raised, because the new table may resolve the conflict by specifying its own.
     """
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
-    _check_alike(ddl, known, column, "inherited column")
-    if (known.generated_text is None) != (column.generated is None) or known.virtual != column.virtual:
+    _check_mergeable(ddl, merged, column, "inherited column")
+    if (merged.generated_text is None) != (column.generated is None) or merged.virtual != column.virtual:
         raise QueryError(f'inherited column "{column.name}" has a generation conflict', "42804")
-    known.not_null = known.not_null or column.passes_not_null
-    if known.default_text is None:
-        known.default_text = column.default
-    elif column.default is not None and not are_alike(ddl, parent, column.default, known.default_text):
+    merged.not_null = merged.not_null or column.is_not_null_inherited
+    if merged.default_text is None:
+        merged.default_text = column.default
+    elif column.default is not None and not are_alike(ddl, parent, column.default, merged.default_text):
         conflicts[column.name] = f'column "{column.name}" inherits conflicting default values'
-    if not are_alike(ddl, parent, column.generated, known.generated_text):
+    if not are_alike(ddl, parent, column.generated, merged.generated_text):
         conflicts[column.name] = f'column "{column.name}" inherits conflicting generation expressions'
 
 
-def _merge_own(
+def _merge_local_columns(
     ddl: Ddl,
     columns: dict[str, ColumnDefinition],
-    own: list[ColumnDefinition],
-    found: InheritedDefinitions,
+    local_columns: list[ColumnDefinition],
+    inherited: InheritedDefinitions,
     conflicts: dict[str, str],
 ) -> None:
     """Merge in the table's own columns. One that is also inherited keeps the inherited position."""
-    places = {name: place for place, name in enumerate(columns)}
+    positions = {name: position for position, name in enumerate(columns)}
     new: set[str] = set()
-    for place, column in enumerate(own):
-        known = columns.get(column.name)
-        if known is None:
+    for position, column in enumerate(local_columns):
+        existing = columns.get(column.name)
+        if existing is None:
             columns[column.name] = column
             new.add(column.name)
             continue
-        if column.name in new or found.columns[column.name].local:
+        if column.name in new or inherited.columns[column.name].local:
             raise QueryError(f'column "{column.name}" specified more than once', "42701")
-        if places[column.name] == place:
+        if positions[column.name] == position:
             ddl.notice(f'merging column "{column.name}" with inherited definition')
         else:
             detail = "User-specified column moved to the position of the inherited column."
             ddl.notice(f'moving and merging column "{column.name}" with inherited definition', detail=detail)
-        _check_alike(ddl, known, column, "column")
+        _check_mergeable(ddl, existing, column, "column")
         has_default = column.default is not None or column.default_text is not None or column.serial
-        _check_generated(ddl, known, column, has_default=has_default)
-        column.not_null = column.not_null or known.not_null
+        _check_generated(ddl, existing, column, has_default=has_default)
+        column.not_null = column.not_null or existing.not_null
         if has_default or column.generated is not None or column.generated_text is not None:
             conflicts.pop(column.name, None)
         elif not column.identity:
-            column.default_text, column.generated_text = known.default_text, known.generated_text
-            column.virtual = known.virtual
+            column.default_text, column.generated_text = existing.default_text, existing.generated_text
+            column.virtual = existing.virtual
         columns[column.name] = column
-        found.columns[column.name] = Descent(found.columns[column.name].parents)
+        inherited.columns[column.name] = Descent(inherited.columns[column.name].parents)
 
 
-def _check_generated(ddl: Ddl, known: ColumnDefinition, own: ColumnDefinition, *, has_default: bool) -> None:
+def _check_generated(ddl: Ddl, inherited: ColumnDefinition, local: ColumnDefinition, *, has_default: bool) -> None:
     """Raise 42611 if a local column's default or generation clause conflicts with the inherited column."""
-    if known.generated_text is None and not own.virtual:
+    if inherited.generated_text is None and not local.virtual:
         return
-    generated = own.generated is not None or own.generated_text is not None
-    if generated and known.generated_text is not None and has_own_expressions(ddl):
-        check_same_kind(own.name, parent_virtual=known.virtual, virtual=own.virtual)
+    generated = local.generated is not None or local.generated_text is not None
+    if generated and inherited.generated_text is not None and can_override_generated(ddl):
+        check_same_kind(local.name, parent_virtual=inherited.virtual, virtual=local.virtual)
     elif generated:
         raise QueryError(
-            f'child column "{own.name}" specifies generation expression',
+            f'child column "{local.name}" specifies generation expression',
             "42611",
             hint="Omit the generation expression in the definition of the child table column to inherit the"
             " generation expression from the parent table.",
         )
-    if has_default or own.identity:
-        word = "identity" if own.identity else "default"
-        raise QueryError(f'column "{own.name}" inherits from generated column but specifies {word}', "42611")
+    if has_default or local.identity:
+        word = "identity" if local.identity else "default"
+        raise QueryError(f'column "{local.name}" inherits from generated column but specifies {word}', "42611")
 
 
 def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: InheritedDefinitions) -> None:
@@ -201,18 +201,18 @@ def _merge_checks(ddl: Ddl, parents: list[Table], into: Definition, found: Inher
             known = found.checks.get(check.name)
             found.checks[check.name] = Descent(1 if known is None else known.parents + 1, local=False)
     found.again = [check for check in into.checks if check.name in texts]
-    own = [check for check in into.checks if check.name not in texts]
+    local_checks = [check for check in into.checks if check.name not in texts]
     enforced = {check.name for parent in parents for check in parent.checks if check.enforced and not check.no_inherit}
     inherited = [CheckDefinition(name, None, text=text, enforced=name in enforced) for name, text in texts.items()]
-    into.checks[:] = [*inherited, *own]
+    into.checks[:] = [*inherited, *local_checks]
 
 
-async def with_heritage(ddl: Ddl, table: Table, heritage: InheritedDefinitions) -> Table:
+async def with_inherited_definitions(ddl: Ddl, table: Table, heritage: InheritedDefinitions) -> Table:
     """Return the new table with its inheritance metadata. Raises: 42710 if CHECKs with the same name differ."""
-    for again in heritage.again:
-        assert again.name is not None, "it has the name of a parent's CHECK"
-        table = await build.restate_check(ddl, table, again)
-        heritage.checks[again.name] = Descent(heritage.checks[again.name].parents)
+    for restated in heritage.again:
+        assert restated.name is not None, "it has the name of a parent's CHECK"
+        table = await build.restate_check(ddl, table, restated)
+        heritage.checks[restated.name] = Descent(heritage.checks[restated.name].parents)
     return replace(
         table,
         inheritance=Inheritance(
@@ -225,19 +225,19 @@ async def with_heritage(ddl: Ddl, table: Table, heritage: InheritedDefinitions) 
     )
 
 
-async def tell_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
+async def register_with_parents(ddl: Ddl, table: Table, parents: list[Table]) -> None:
     """Register a new child in its parents' descriptors."""
     with ddl.permitted():
         for parent in parents:
             current = ddl.existing_table(parent.id)
-            place = current.inheritance or Inheritance()
-            place = replace(place, children=(*place.children, table.id))
-            await ddl.revise(current, inheritance=place)
+            inheritance = current.inheritance or Inheritance()
+            inheritance = replace(inheritance, children=(*inheritance.children, table.id))
+            await ddl.revise(current, inheritance=inheritance)
 
 
-def with_place(table: Table, place: Inheritance) -> Table:
+def with_inheritance(table: Table, inheritance: Inheritance) -> Table:
     """Replace a table's inheritance metadata, or clear it if no parents or children remain."""
-    return replace(table, inheritance=place if place.parents or place.children else None)
+    return replace(table, inheritance=inheritance if inheritance.parents or inheritance.children else None)
 
 
 def check_descent(table: Table, check: Check) -> Descent:
@@ -247,8 +247,8 @@ def check_descent(table: Table, check: Check) -> Descent:
 
 def with_check_descent(table: Table, check: Check, descent: Descent) -> Table:
     """Return the table with a new inheritance count and local flag for a CHECK."""
-    place = table.inheritance or Inheritance()
-    return replace(table, inheritance=replace(place, checks={**place.checks, check.oid: descent}))
+    inheritance = table.inheritance or Inheritance()
+    return replace(table, inheritance=replace(inheritance, checks={**inheritance.checks, check.oid: descent}))
 
 
 def column_descent(table: Table, column: Column) -> Descent:
@@ -271,10 +271,10 @@ def check_same_type(child: Table, own: Column, column: Column) -> None:
     check_same_kind(own.name, parent_virtual=column.virtual, virtual=own.virtual, sqlstate="42804")
 
 
-def _check_not_null(child: Table, own: Column, column: Column) -> None:
+def _check_not_null(child: Table, child_column: Column, column: Column) -> None:
     """Raise 42804 or 42P17 unless a child's column has a NOT NULL at least as strict as its parent's."""
-    above, mine = column.not_null_constraint, own.not_null_constraint
-    if not own.not_null:
+    above, mine = column.not_null_constraint, child_column.not_null_constraint
+    if not child_column.not_null:
         named = "" if above is None else f' "{child.name}"'
         raise QueryError(f'column "{column.name}" in child table{named} must be marked NOT NULL', "42804")
     if mine is not None and (mine.no_inherit or (not mine.validated and (above is None or above.validated))):
@@ -285,32 +285,32 @@ def _conflict(child: Table, name: str, reason: str) -> QueryError:
     return QueryError(f'constraint "{name}" conflicts with {reason} constraint on child table "{child.name}"', "42P17")
 
 
-def own_column(ddl: Ddl, table: Table, column: Column) -> Column:
+def matching_column(ddl: Ddl, table: Table, column: Column) -> Column:
     """Find and validate the table's column that matches a parent's column. Raises: 42804, 42P21."""
-    own = build.column_named(table, column.name)
-    if own is None:
+    child_column = build.column_named(table, column.name)
+    if child_column is None:
         raise QueryError(f'child table is missing column "{column.name}"', "42804")
-    check_same_type(table, own, column)
-    if column.passes_not_null:
-        _check_not_null(table, own, column)
-    if column.generated is not None and own.generated is None:
+    check_same_type(table, child_column, column)
+    if column.is_not_null_inherited:
+        _check_not_null(table, child_column, column)
+    if column.generated is not None and child_column.generated is None:
         raise QueryError(f'column "{column.name}" in child table must be a generated column', "42804")
-    differs = column.generated is not None and not are_alike(ddl, table, own.generated, column.generated)
-    if differs and not has_own_expressions(ddl):
+    differs = column.generated is not None and not are_alike(ddl, table, child_column.generated, column.generated)
+    if differs and not can_override_generated(ddl):
         message = f'column "{column.name}" in child table has a conflicting generation expression'
         raise QueryError(message, "42804")
-    return own
+    return child_column
 
 
-def own_check(ddl: Ddl, table: Table, check: Check) -> Check:
+def matching_check(ddl: Ddl, table: Table, check: Check) -> Check:
     """Find and validate the table's CHECK that matches a parent's CHECK. Raises: 42804, 42P17."""
-    own = next((own for own in table.checks if own.name == check.name), None)
-    if own is None:
+    child_check = next((child_check for child_check in table.checks if child_check.name == check.name), None)
+    if child_check is None:
         raise QueryError(f'child table is missing constraint "{check.name}"', "42804")
-    if not are_alike(ddl, table, own.expression, check.expression):
+    if not are_alike(ddl, table, child_check.expression, check.expression):
         message = f'child table "{table.name}" has different definition for check constraint "{check.name}"'
         raise QueryError(message, "42804")
-    reason = "non-inherited" if own.no_inherit else build.weakness(own, check)
+    reason = "non-inherited" if child_check.no_inherit else build.weakness(child_check, check)
     if reason:
-        raise _conflict(table, own.name, reason)
-    return own
+        raise _conflict(table, child_check.name, reason)
+    return child_check

@@ -28,7 +28,7 @@ from shardforge.sql.ddl.names import find_table, range_var, strings
 from shardforge.sql.ddl.routines.triggers import refuse_row_transitions
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.alter_column_type import read_by_using
+from shardforge.sql.ddl.tables.alter_column_type import drops_read_by_using
 from shardforge.sql.ddl.tables.alter_constraints import without_check
 from shardforge.sql.ddl.tables.alter_locks import lock_mode
 from shardforge.sql.ddl.tables.inheritance import (
@@ -36,11 +36,11 @@ from shardforge.sql.ddl.tables.inheritance import (
     check_parent,
     check_same_type,
     column_descent,
-    own_check,
-    own_column,
-    tell_parents,
+    matching_check,
+    matching_column,
+    register_with_parents,
     with_check_descent,
-    with_place,
+    with_inheritance,
 )
 from shardforge.sql.ddl.tables.partition_changes import as_stored
 from shardforge.sql.ddl.tables.partition_rules import has_inherited_check
@@ -58,7 +58,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     only = not node["relation"].get("inh")
     for command in commands:
-        _check_own(ddl, found, command, only=only)
+        _check_command(ddl, found, command, only=only)
     mode = lock_mode(commands)
     before = await ddl.lock(found, mode) if has_children(found) else found
     for descendant, _ in () if only else descendants(ddl.catalog, before):
@@ -69,11 +69,11 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
         await _pass_lost_checks(ddl, before, only=only)  # first, so that a dropped CHECK cannot reject new values
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
-        early = retyped if read_by_using(commands) else []  # before descendants drop the columns that USING reads
+        early = retyped if drops_read_by_using(commands) else []  # before descendants drop the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
         await _pass_columns(ddl, before, node, commands, alter, only=only)
         await _alter_descendants(ddl, found, node, [] if only else [one for one in same if one not in early], alter)
-        await _pass_new_checks(ddl, before)
+        await _propagate_added_checks(ddl, before)
     return tag
 
 
@@ -84,7 +84,7 @@ def _not_null_by_key(commands: list[Node]) -> list[Node]:
     return [{"subtype": "AT_SetNotNull", "name": name} for key in keys for name in key]
 
 
-def _concerns(table: Table, command: Node) -> bool:
+def _applies_to(table: Table, command: Node) -> bool:
     """Whether a command applies to a descendant. VALIDATE CONSTRAINT applies only if it names an inherited CHECK."""
     validated = command["subtype"] == "AT_ValidateConstraint"
     return not validated or any(check.name == command["name"] for check in table.checks)
@@ -92,7 +92,7 @@ def _concerns(table: Table, command: Node) -> bool:
 
 async def _alter_descendants(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
     for descendant, _ in descendants(ddl.catalog, ddl.existing_table(table.id)) if commands else ():
-        await _alter_one(ddl, descendant, node, [one for one in commands if _concerns(descendant, one)], alter)
+        await _alter_one(ddl, descendant, node, [one for one in commands if _applies_to(descendant, one)], alter)
 
 
 async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], alter: Alter) -> None:
@@ -104,39 +104,39 @@ async def _alter_one(ddl: Ddl, table: Table, node: Node, commands: list[Node], a
 # ---- changes that inheritance forbids ------------------------------------------------------------
 
 
-def _check_own(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
+def _check_command(ddl: Ddl, table: Table, command: Node, *, only: bool) -> None:
     """Reject a change to something inherited, or a change with ONLY that descendants would also need."""
     subtype = command["subtype"]
     column = build.column_named(table, command.get("name", ""))
-    came = column is not None and column_descent(table, column).parents > 0
-    alone = only and has_children(table)
-    if subtype == "AT_DropColumn" and came:
+    is_inherited = column is not None and column_descent(table, column).parents > 0
+    skips_children = only and has_children(table)
+    if subtype == "AT_DropColumn" and is_inherited:
         raise QueryError(f'cannot drop inherited column "{command["name"]}"', "42P16")
     if subtype == "AT_AlterColumnType" and column is not None:
-        if came:
+        if is_inherited:
             raise QueryError(f'cannot alter inherited column "{column.name}"', "42P16")
-        if alone:
+        if skips_children:
             raise QueryError(f'type of inherited column "{column.name}" must be changed in child tables too', "42P16")
         _check_other_parents(ddl, table, column)
     if subtype == "AT_DropExpression" and column is not None and column.generated is not None:
-        if came:
+        if is_inherited:
             raise QueryError("cannot drop generation expression from inherited column", "42P16")
-        if alone:
+        if skips_children:
             raise QueryError("ALTER TABLE / DROP EXPRESSION must be applied to child tables too", "0A000")
     if subtype == "AT_AddColumn" and has_children(table):
-        if alone and build.column_named(table, command["def"]["ColumnDef"]["colname"]) is None:
+        if skips_children and build.column_named(table, command["def"]["ColumnDef"]["colname"]) is None:
             raise QueryError("column must be added to child tables too", "42P16")
         constraints = [item["Constraint"] for item in command["def"]["ColumnDef"].get("constraints", [])]
         if any(constraint["contype"] == "CONSTR_IDENTITY" for constraint in constraints):
             raise QueryError("cannot recursively add identity column to table that has child tables", "42P16")
-    if subtype == "AT_AddConstraint" and alone:
+    if subtype == "AT_AddConstraint" and skips_children:
         constraint = command["def"]["Constraint"]
         if constraint["contype"] == "CONSTR_CHECK" and not constraint.get("is_no_inherit"):
             raise QueryError("constraint must be added to child tables too", "42P16")
     check = next((check for check in table.checks if check.name == command.get("name")), None)
     if check is not None and subtype == "AT_DropConstraint" and check_descent(table, check).parents:
         raise QueryError(f'cannot drop inherited constraint "{check.name}" of relation "{table.name}"', "42P16")
-    if check is not None and subtype == "AT_ValidateConstraint" and alone and not check.no_inherit:
+    if check is not None and subtype == "AT_ValidateConstraint" and skips_children and not check.no_inherit:
         raise QueryError("constraint must be validated on child tables too", "42P16")
 
 
@@ -156,11 +156,11 @@ async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node
     """Propagate to the children the columns that their parent has added and dropped since `before`."""
     table = ddl.existing_table(before.id)
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
-    kept = {column.name for column in build.visible_columns(before)} - dropped
+    surviving = {column.name for column in build.visible_columns(before)} - dropped
     changes_columns = any(command["subtype"] in ("AT_AddColumn", "AT_DropColumn") for command in commands)
     for child in children_of(ddl.catalog, table) if changes_columns else ():
-        start = child = await ddl.lock_exclusively(child)
-        passed: list[Node] = []
+        child_before = child = await ddl.lock_exclusively(child)
+        child_commands: list[Node] = []
         for command in commands:
             if command["subtype"] == "AT_DropColumn":
                 own = build.column_named(child, command["name"])
@@ -168,35 +168,35 @@ async def _pass_columns(ddl: Ddl, before: Table, node: Node, commands: list[Node
                 if own is None or not descent.parents:
                     continue
                 if descent == Descent(1, local=False) and not only:
-                    passed.append({**command, "missing_ok": True})
+                    child_commands.append({**command, "missing_ok": True})
                 else:
                     child = await _descended(ddl, child, own, Descent(descent.parents - 1, descent.local or only))
-            elif command["subtype"] == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in kept:
+            elif command["subtype"] == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in surviving:
                 column = build.existing_column(table, command["def"]["ColumnDef"]["colname"])
                 own = build.column_named(child, column.name)
                 if own is None or own.name in dropped:
                     added = as_stored(table, command["def"]["ColumnDef"])
-                    passed.append({**command, "def": {"ColumnDef": added}})
+                    child_commands.append({**command, "def": {"ColumnDef": added}})
                 else:
-                    child = await _merged(ddl, child, own, column)
-        await _alter_one(ddl, child, node, passed, alter)
+                    child = await _merge_column(ddl, child, own, column)
+        await _alter_one(ddl, child, node, child_commands, alter)
         child = ddl.existing_table(child.id)
-        for command in passed:
+        for command in child_commands:
             if command["subtype"] == "AT_AddColumn":
                 column = build.existing_column(child, command["def"]["ColumnDef"]["colname"])
                 child = await _descended(ddl, child, column, Descent(1, local=False))
-        if passed:
-            await _pass_columns(ddl, start, node, passed, alter, only=False)
+        if child_commands:
+            await _pass_columns(ddl, child_before, node, child_commands, alter, only=False)
 
 
 async def _descended(ddl: Ddl, table: Table, column: Column, descent: Descent) -> Table:
     """Update a column's inheritance count and local flag."""
-    place = table.inheritance or Inheritance()
-    place = replace(place, columns={**place.columns, column.id: descent})
-    return await ddl.revise(table, inheritance=place)
+    inheritance = table.inheritance or Inheritance()
+    inheritance = replace(inheritance, columns={**inheritance.columns, column.id: descent})
+    return await ddl.revise(table, inheritance=inheritance)
 
 
-async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
+async def _merge_column(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
     """Merge a parent's new column with the child's existing column of that name. Raises: 42804, 42P21."""
     check_same_type(child, own, column)
     ddl.notice(f'merging definition of column "{own.name}" for child "{child.name}"')
@@ -207,7 +207,7 @@ async def _merged(ddl: Ddl, child: Table, own: Column, column: Column) -> Table:
 # ---- CHECKs --------------------------------------------------------------------------------------
 
 
-def _checks_beyond(table: Table, other: Table) -> list[Check]:
+def _checks_not_in(table: Table, other: Table) -> list[Check]:
     """The inheritable CHECKs that `table` has and `other`, another version of the same table, does not."""
     known = {check.oid for check in other.checks}
     return [check for check in table.checks if check.oid not in known and not check.no_inherit]
@@ -216,30 +216,30 @@ def _checks_beyond(table: Table, other: Table) -> list[Check]:
 async def _pass_lost_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
     """Propagate to the children the CHECKs that their parent has dropped since `before`."""
     table = ddl.existing_table(before.id)
-    gone = _checks_beyond(before, table)
+    gone = _checks_not_in(before, table)
     for known in children_of(ddl.catalog, table) if gone else ():
         start = child = await ddl.lock_exclusively(known)
         for check in gone:
-            child = await _without_parents_check(ddl, child, check, only=only)
+            child = await _drop_inherited_check(ddl, child, check, only=only)
         await _pass_lost_checks(ddl, start, only=False)
 
 
-async def _pass_new_checks(ddl: Ddl, before: Table) -> None:
+async def _propagate_added_checks(ddl: Ddl, before: Table) -> None:
     """Propagate to the children the CHECKs that their parent has added since `before`."""
     table = ddl.existing_table(before.id)
-    added = _checks_beyond(table, before)
+    added = _checks_not_in(table, before)
     for known in children_of(ddl.catalog, table) if added else ():
         start = child = await ddl.lock_exclusively(known)
         for check in added:
-            child = await _with_parents_check(ddl, child, check)
-        await _pass_new_checks(ddl, start)
+            child = await _add_inherited_check(ddl, child, check)
+        await _propagate_added_checks(ddl, start)
 
 
 def _named(table: Table, check: Check) -> Check | None:
     return next((own for own in table.checks if own.name == check.name), None)
 
 
-async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: bool) -> Table:
+async def _drop_inherited_check(ddl: Ddl, child: Table, check: Check, *, only: bool) -> Table:
     own = _named(child, check)
     if own is None or not (descent := check_descent(child, own)).parents:
         return child
@@ -248,20 +248,20 @@ async def _without_parents_check(ddl: Ddl, child: Table, check: Check, *, only: 
     return await ddl.revise(with_check_descent(child, own, Descent(descent.parents - 1, descent.local or only)))
 
 
-async def _with_parents_check(ddl: Ddl, child: Table, check: Check) -> Table:
+async def _add_inherited_check(ddl: Ddl, child: Table, check: Check) -> Table:
     """Add or merge a parent's CHECK in a child. Raises: 42710 for a different constraint of that name; 23514."""
     if check.name not in child.constraint_names():
-        made = replace(check, oid=await ddl.new_oid())
-        if made.validated:
-            await verify_check(ddl, child, made)
-        child = replace(child, checks=(*child.checks, made))
-        return await ddl.revise(with_check_descent(child, made, Descent(1, local=False)))
-    own = build.merge_check(ddl, child, check)
-    descent = check_descent(child, own)
-    return await ddl.revise(with_check_descent(child, own, Descent(descent.parents + 1, descent.local)))
+        copied = replace(check, oid=await ddl.new_oid())
+        if copied.validated:
+            await verify_check(ddl, child, copied)
+        child = replace(child, checks=(*child.checks, copied))
+        return await ddl.revise(with_check_descent(child, copied, Descent(1, local=False)))
+    merged = build.merge_check(ddl, child, check)
+    descent = check_descent(child, merged)
+    return await ddl.revise(with_check_descent(child, merged, Descent(descent.parents + 1, descent.local)))
 
 
-def renamed_along(ddl: Ddl, table: Table, node: Node) -> list[Table]:
+def descendants_to_rename(ddl: Ddl, table: Table, node: Node) -> list[Table]:
     """The descendants in which a renamed column or constraint must be renamed too. Raises: 42P16."""
     name, of_column = node["subname"], node["renameType"] == "OBJECT_COLUMN"
 
@@ -300,23 +300,23 @@ async def add_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     if parent.id in {table.id, *(child.id for child, _ in descendants(ddl.catalog, table))}:
         detail = f'"{parent.name}" is already a child of "{table.name}".'
         raise QueryError("circular inheritance not allowed", "42P07", detail=detail)
-    place = table.inheritance or Inheritance()
-    if parent.id in place.parents:
+    inheritance = table.inheritance or Inheritance()
+    if parent.id in inheritance.parents:
         raise QueryError(f'relation "{parent.name}" would be inherited from more than once', "42P07")
     refuse_row_transitions(table, "an inheritance child", "inheritance hierarchies")
-    columns, checks = dict(place.columns), dict(place.checks)
+    columns, checks = dict(inheritance.columns), dict(inheritance.checks)
     for column in build.visible_columns(parent):
-        own = own_column(ddl, table, column)
-        descent = column_descent(table, own)
-        columns[own.id] = Descent(descent.parents + 1, descent.local)
+        child_column = matching_column(ddl, table, column)
+        descent = column_descent(table, child_column)
+        columns[child_column.id] = Descent(descent.parents + 1, descent.local)
     for check in parent.checks:
         if not check.no_inherit:
-            mine = own_check(ddl, table, check)
-            descent = check_descent(table, mine)
-            checks[mine.oid] = Descent(descent.parents + 1, descent.local)
-    place = replace(place, parents=(*place.parents, parent.id), columns=columns, checks=checks)
-    table = await ddl.revise(table, inheritance=place)
-    await tell_parents(ddl, table, [parent])
+            child_check = matching_check(ddl, table, check)
+            descent = check_descent(table, child_check)
+            checks[child_check.oid] = Descent(descent.parents + 1, descent.local)
+    inheritance = replace(inheritance, parents=(*inheritance.parents, parent.id), columns=columns, checks=checks)
+    table = await ddl.revise(table, inheritance=inheritance)
+    await register_with_parents(ddl, table, [parent])
     return ddl.existing_table(table.id)
 
 
@@ -335,23 +335,23 @@ async def drop_parent(ddl: Ddl, table: Table, command: Node) -> Table:
     place = table.inheritance
     if place is None or parent.id not in place.parents:
         raise QueryError(f'relation "{parent.name}" is not a parent of relation "{table.name}"', "42P01")
-    theirs = {column.name for column in build.visible_columns(parent)}
-    own = {column.id for column in build.visible_columns(table) if column.name in theirs}
+    parent_columns = {column.name for column in build.visible_columns(parent)}
+    own = {column.id for column in build.visible_columns(table) if column.name in parent_columns}
     checks = {check.oid for check in table.checks if _named(parent, check) is not None}
     place = replace(
         place,
         parents=tuple(oid for oid in place.parents if oid != parent.id),
-        columns={key: _less(descent) if key in own else descent for key, descent in place.columns.items()},
-        checks={key: _less(descent) if key in checks else descent for key, descent in place.checks.items()},
+        columns={key: _minus_one_parent(descent) if key in own else descent for key, descent in place.columns.items()},
+        checks={key: _minus_one_parent(descent) if key in checks else descent for key, descent in place.checks.items()},
     )
     above = parent.inheritance or Inheritance()
     above = replace(above, children=tuple(oid for oid in above.children if oid != table.id))
-    table = await ddl.revise(with_place(table, place))
+    table = await ddl.revise(with_inheritance(table, place))
     with ddl.permitted():
-        await ddl.revise(with_place(parent, above))
+        await ddl.revise(with_inheritance(parent, above))
     return ddl.existing_table(table.id)
 
 
-def _less(descent: Descent) -> Descent:
+def _minus_one_parent(descent: Descent) -> Descent:
     left = max(descent.parents - 1, 0)
     return Descent(left, descent.local or not left)

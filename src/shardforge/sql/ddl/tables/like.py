@@ -43,24 +43,24 @@ STATISTICS: Final = 128
 async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
     """Add the source's columns and constraints to a definition. Returns the arguments for `finish_like`."""
     source = await _source(ddl, node["relation"])
-    wanted = int(node.get("options", 0))
+    including = int(node.get("options", 0))
     for column in build.visible_columns(source):
         require_storable(ddl, column.type_oid)
-        into.columns.append(_column(ddl, source, column, wanted))
+        into.columns.append(_column(ddl, source, column, including))
     for one in not_nulls(ddl.catalog, source):
         plain = one.column.not_null_constraint is None
         into.not_nulls.append(NotNullDefinition(one.column.name, one.name, no_inherit=one.no_inherit, of_column=plain))
-    if wanted & CONSTRAINTS:
+    if including & CONSTRAINTS:
         into.checks.extend(
             CheckDefinition(
                 check.name, None, text=check.expression, no_inherit=check.no_inherit, enforced=check.enforced
             )
             for check in source.checks
         )
-    if wanted & INDEXES:
+    if including & INDEXES:
         keys = (index for index in build.public_indexes(source) if index.constraint and not index.exclusion)
         into.keys.extend(key_like(source, index) for index in keys)
-    return source, wanted
+    return source, including
 
 
 def key_like(table: Table, index: Index) -> KeyDefinition:
@@ -94,7 +94,7 @@ async def _source(ddl: Ddl, node: Node) -> Table:
     return locked.as_table() if isinstance(locked, View) else locked
 
 
-def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefinition:
+def _column(ddl: Ddl, source: Table, column: Column, including: int) -> ColumnDefinition:
     copied = ColumnDefinition(
         column.name,
         column.type_oid,
@@ -103,11 +103,11 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
         collation=column.collation,
         domain=column.domain,
     )
-    if wanted & DEFAULTS:
+    if including & DEFAULTS:
         copied.default_text = column.default
-    if wanted & GENERATED:
+    if including & GENERATED:
         copied.generated_text, copied.virtual = column.generated, column.virtual
-    if wanted & IDENTITY and column.identity:
+    if including & IDENTITY and column.identity:
         copied.identity = column.identity
         owned = ddl.catalog.parts.owned_sequences.get((source.id, column.id))
         if owned is not None:
@@ -121,18 +121,18 @@ def _column(ddl: Ddl, source: Table, column: Column, wanted: int) -> ColumnDefin
                     ("cache", owned.cache),
                 )
             ] + [{"DefElem": {"defname": "cycle", "arg": {"Boolean": {"boolval": owned.cycle}}}}]
-    if wanted & COMMENTS:
+    if including & COMMENTS:
         copied.comment = source.column_comments.get(column.id)
     return copied
 
 
-async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Table:
+async def finish_like(ddl: Ddl, table: Table, source: Table, including: int) -> Table:
     """Copy the source's comments, plain indexes and exclusion constraints to the table, if requested."""
-    if wanted & COMMENTS and wanted & CONSTRAINTS:
+    if including & COMMENTS and including & CONSTRAINTS:
         checks = {check.name for check in source.checks}
         comments = {name: text for name, text in source.constraint_comments.items() if name in checks}
         table = replace(table, constraint_comments=table.constraint_comments | comments)
-    if not wanted & INDEXES:
+    if not including & INDEXES:
         return table
     ids = {
         column.id: new.id
@@ -143,7 +143,7 @@ async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Tab
         parts = tuple(
             part if part.column_id == 0 else replace(part, column_id=ids[part.column_id]) for part in index.columns
         )
-        copied = replace(index, comment=index.comment if wanted & COMMENTS else None)
+        copied = replace(index, comment=index.comment if including & COMMENTS else None)
         if not index.constraint or index.exclusion:
             table = await _add_index(ddl, table, copied, parts, ids)
         elif copied.comment is not None:
@@ -153,11 +153,11 @@ async def finish_like(ddl: Ddl, table: Table, source: Table, wanted: int) -> Tab
 
 def _with_key_comment(table: Table, key: Index, parts: tuple[IndexColumn, ...]) -> Table:
     """Copy the comment of a source's key to the index that was created for its copy."""
-    for place, index in enumerate(table.indexes):
+    for position, index in enumerate(table.indexes):
         same = index.constraint and index.is_primary_key == key.is_primary_key and index.comment is None
         if same and [part.column_id for part in index.columns] == [part.column_id for part in parts]:
             commented = replace(index, comment=key.comment)
-            return replace(table, indexes=(*table.indexes[:place], commented, *table.indexes[place + 1 :]))
+            return replace(table, indexes=(*table.indexes[:position], commented, *table.indexes[position + 1 :]))
     return table
 
 

@@ -39,12 +39,12 @@ PASSED_DOWN: Final = frozenset({"AT_SetNotNull", "AT_DropNotNull", VALIDATE, SET
 def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
     """Convert a command on a NOT NULL to one on its column. Other commands are unchanged. Raises: 42P16, 42809."""
     subtype = command["subtype"]
-    alone = only and (has_children(table) or bool(table.partitions))
+    skips_children = only and (has_children(table) or bool(table.partitions))
     if subtype == "AT_AddConstraint" and command["def"]["Constraint"]["contype"] == "CONSTR_NOTNULL":
-        wanted = read_not_null(command["def"]["Constraint"])
-        if only and has_children(table) and not wanted.no_inherit:
+        definition = read_not_null(command["def"]["Constraint"])
+        if only and has_children(table) and not definition.no_inherit:
             raise QueryError("constraint must be added to child tables too", "42P16")
-        return {"subtype": "AT_SetNotNull", "name": wanted.column, "origin": table.id, "wanted": wanted}
+        return {"subtype": "AT_SetNotNull", "name": definition.column, "origin": table.id, "wanted": definition}
     if subtype in PASSED_DOWN:
         return {**command, "origin": table.id, "alone": only and has_children(table)}
     if subtype not in ("AT_DropConstraint", "AT_ValidateConstraint", "AT_AlterConstraint"):
@@ -53,24 +53,24 @@ def by_column(ddl: Ddl, table: Table, command: Node, *, only: bool) -> Node:
     found = not_null_named(ddl.catalog, table, command["name"] if altered is None else altered["conname"])
     if found is None:
         return command
-    made = {"name": found.column.name, "origin": table.id}
+    base = {"name": found.column.name, "origin": table.id}
     if altered is not None:
         if not altered.get("alterInheritability") or altered.get("alterDeferrability"):
             return command
-        return {**made, "subtype": SET_INHERIT, "no_inherit": bool(altered.get("noinherit")), "alone": alone}
+        return {**base, "subtype": SET_INHERIT, "no_inherit": bool(altered.get("noinherit")), "alone": skips_children}
     if subtype == "AT_DropConstraint":
         _check_not_inherited(table, found)
-        return {**made, "subtype": "AT_DropNotNull"}
-    if alone and not found.validated and not found.no_inherit:
+        return {**base, "subtype": "AT_DropNotNull"}
+    if skips_children and not found.validated and not found.no_inherit:
         raise QueryError("constraint must be validated on child tables too", "42P16")
-    return {**made, "subtype": VALIDATE}
+    return {**base, "subtype": VALIDATE}
 
 
 def goes_down(before: Table, command: Node) -> bool:
     """Whether a command from `by_column` also applies to descendants. `before` is the table before the statement."""
     column = build.column_named(before, command["name"])
-    kept_to_itself = column is not None and column.not_null and not column.passes_not_null
-    return command["subtype"] == SET_INHERIT or not kept_to_itself
+    no_inherit = column is not None and column.not_null and not column.is_not_null_inherited
+    return command["subtype"] == SET_INHERIT or not no_inherit
 
 
 # ---- new tables and columns ----------------------------------------------------------------------
@@ -80,21 +80,21 @@ def with_not_nulls(ddl: Ddl, table: Table, written: Sequence[NotNullDefinition],
     """Add NOT NULL constraints to new columns, without validating any rows. Raises: 42601, 42710, 42804."""
     names_all = names_all_not_nulls(ddl.catalog)
     for name in dict.fromkeys(one.column for one in sorted(written, key=lambda one: one.name is None)):
-        same = [one for one in written if one.column == name]
-        if not names_all and all(one.of_column and not one.no_inherit for one in same):
+        for_column = [one for one in written if one.column == name]
+        if not names_all and all(one.of_column and not one.no_inherit for one in for_column):
             continue
-        column, no_inherit = _column(table, name), same[0].no_inherit
-        needed = column.identity or _is_in_primary_key(table, column)
-        if any(one.no_inherit != no_inherit for one in same) or (no_inherit and needed):
+        column, no_inherit = _column(table, name), for_column[0].no_inherit
+        must_inherit = column.identity or _is_in_primary_key(table, column)
+        if any(one.no_inherit != no_inherit for one in for_column) or (no_inherit and must_inherit):
             raise QueryError(f'conflicting NO INHERIT declaration for not-null constraint on column "{name}"', "42601")
-        given = list(dict.fromkeys(one.name for one in same if one.name))
+        given = list(dict.fromkeys(one.name for one in for_column if one.name))
         if len(given) > 1:
             raise QueryError(f'conflicting not-null constraint names "{given[0]}" and "{given[1]}"', "42601")
-        if no_inherit and _inherited(ddl, parents, name):
+        if no_inherit and _inheritable_constraints(ddl, parents, name):
             message = f'cannot define not-null constraint with NO INHERIT on column "{name}"'
             raise QueryError(message, "42804", detail="The column has an inherited not-null constraint.")
-        wanted = NotNullDefinition(name, given[0] if given else None, no_inherit=no_inherit)
-        table = _with(table, column, _new(table, column, wanted))
+        definition = NotNullDefinition(name, given[0] if given else None, no_inherit=no_inherit)
+        table = _with(table, column, _new(table, column, definition))
     return with_names(ddl, table, parents)
 
 
@@ -131,13 +131,13 @@ def renamed(table: Table, old: str, name: str) -> Table:
     return table
 
 
-def _new(table: Table, column: Column, wanted: NotNullDefinition) -> NotNull:
-    if wanted.no_inherit:
+def _new(table: Table, column: Column, definition: NotNullDefinition) -> NotNull:
+    if definition.no_inherit:
         _check_not_partitioned(table)
     taken = table.constraint_names()
-    if wanted.name in taken:
-        raise build.duplicate_constraint(wanted.name, table.name)
-    return NotNull(wanted.name or free_name(table, column, taken), wanted.validated, wanted.no_inherit)
+    if definition.name in taken:
+        raise build.duplicate_constraint(definition.name, table.name)
+    return NotNull(definition.name or free_name(table, column, taken), definition.validated, definition.no_inherit)
 
 
 # ---- ALTER TABLE ---------------------------------------------------------------------------------
@@ -145,95 +145,95 @@ def _new(table: Table, column: Column, wanted: NotNullDefinition) -> NotNull:
 
 async def set_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
     """Execute SET NOT NULL or ADD NOT NULL, validating the rows unless NOT VALID. Raises: 23502, 55000."""
-    wanted: NotNullDefinition | None = command.get("wanted")
-    column = build.existing_column(table, command["name"]) if wanted is None else _column(table, command["name"])
+    definition: NotNullDefinition | None = command.get("wanted")
+    column = build.existing_column(table, command["name"]) if definition is None else _column(table, command["name"])
     if command.get("origin") != table.id:
-        return await _follow_parents(ddl, table, column)
-    own = _of(ddl, table, column)
-    if own is None:
-        if wanted is None and names_all_not_nulls(ddl.catalog):
-            wanted = NotNullDefinition(column.name, None, no_inherit=command["alone"])
-        return await _store(ddl, table, column, None if wanted is None else _new(table, column, wanted))
-    if wanted is not None:
-        _check_same(table, own, wanted)
-        return await _store(ddl, table, column, replace(own.stored(), local=True))
-    if own.no_inherit and not command["alone"]:
-        raise _other_inheritance(table, own, "0A000")
+        return await _sync_with_parents(ddl, table, column)
+    existing = _find_constraint(ddl, table, column)
+    if existing is None:
+        if definition is None and names_all_not_nulls(ddl.catalog):
+            definition = NotNullDefinition(column.name, None, no_inherit=command["alone"])
+        return await _store(ddl, table, column, None if definition is None else _new(table, column, definition))
+    if definition is not None:
+        _check_same(table, existing, definition)
+        return await _store(ddl, table, column, replace(existing.stored(), local=True))
+    if existing.no_inherit and not command["alone"]:
+        raise _no_inherit_conflict(table, existing, "0A000")
     if column.not_null_constraint is None and not names_all_not_nulls(ddl.catalog):
         return table
-    return await _store(ddl, table, column, replace(own.stored(), local=True, validated=True))
+    return await _store(ddl, table, column, replace(existing.stored(), local=True, validated=True))
 
 
-def _check_same(table: Table, own: NotNullConstraint, wanted: NotNullDefinition) -> None:
+def _check_same(table: Table, existing: NotNullConstraint, wanted: NotNullDefinition) -> None:
     """Raise 55000 unless a column's existing NOT NULL is compatible with the one being added."""
-    if own.no_inherit != wanted.no_inherit:
-        raise _other_inheritance(table, own, "55000")
+    if existing.no_inherit != wanted.no_inherit:
+        raise _no_inherit_conflict(table, existing, "55000")
     if wanted.validated:
-        build.require_valid_not_null(table, own.column)
-    if wanted.name not in (None, own.name):
+        build.require_valid_not_null(table, existing.column)
+    if wanted.name not in (None, existing.name):
         raise QueryError(
             f'cannot create not-null constraint "{wanted.name}" on column "{wanted.column}" of table "{table.name}"',
             "55000",
-            detail=f'A not-null constraint named "{own.name}" already exists for this column.',
+            detail=f'A not-null constraint named "{existing.name}" already exists for this column.',
         )
 
 
-async def _follow_parents(ddl: Ddl, table: Table, column: Column) -> Table:
+async def _sync_with_parents(ddl: Ddl, table: Table, column: Column) -> Table:
     """Update a descendant's column to match its parents' current NOT NULL constraints."""
-    above = _inherited(ddl, parents_of(ddl.catalog, table), column.name)
-    if not above:
+    inherited = _inheritable_constraints(ddl, parents_of(ddl.catalog, table), column.name)
+    if not inherited:
         return table
-    validated, own = any(one.validated for one in above), _of(ddl, table, column)
-    if own is not None:
-        if own.no_inherit:
-            raise _other_inheritance(table, own, "55000")
-        if own.validated or not validated:
+    validated, existing = any(one.validated for one in inherited), _find_constraint(ddl, table, column)
+    if existing is not None:
+        if existing.no_inherit:
+            raise _no_inherit_conflict(table, existing, "55000")
+        if existing.validated or not validated:
             return table
-        return await _store(ddl, table, column, replace(own.stored(), validated=True))
-    if all(one.column.not_null_constraint is None for one in above):
+        return await _store(ddl, table, column, replace(existing.stored(), validated=True))
+    if all(one.column.not_null_constraint is None for one in inherited):
         return await _store(ddl, table, column, None)
     taken = table.constraint_names()
-    name = free_name(table, column, taken) if above[0].name in taken else above[0].name
+    name = free_name(table, column, taken) if inherited[0].name in taken else inherited[0].name
     return await _store(ddl, table, column, NotNull(name, validated, local=False))
 
 
 async def validate(ddl: Ddl, table: Table, command: Node) -> Table:
     """VALIDATE CONSTRAINT of a NOT NULL. Raises: 23502."""
-    own = _of(ddl, table, build.existing_column(table, command["name"]))
-    if own is None or own.validated:
+    existing = _find_constraint(ddl, table, build.existing_column(table, command["name"]))
+    if existing is None or existing.validated:
         return table
-    return await _store(ddl, table, own.column, replace(own.stored(), validated=True))
+    return await _store(ddl, table, existing.column, replace(existing.stored(), validated=True))
 
 
 async def set_inherit(ddl: Ddl, table: Table, command: Node) -> Table:
     """Execute ALTER CONSTRAINT ... [NO] INHERIT. Children keep their existing NOT NULL. Raises: 55000, 42P16."""
     column, no_inherit = build.existing_column(table, command["name"]), command["no_inherit"]
-    own = _of(ddl, table, column)
+    existing = _find_constraint(ddl, table, column)
     if command["origin"] != table.id:
-        if no_inherit and own is not None:
-            return await _store(ddl, table, column, own.stored())
-        return await _follow_parents(ddl, table, column)
-    if own is None:
+        if no_inherit and existing is not None:
+            return await _store(ddl, table, column, existing.stored())
+        return await _sync_with_parents(ddl, table, column)
+    if existing is None:
         raise QueryError(f'column "{column.name}" of relation "{table.name}" has no not-null constraint', "42704")
     if no_inherit:
         _check_not_partitioned(table)
-        if own.parents:
-            raise QueryError(f'cannot alter inherited constraint "{own.name}" on relation "{table.name}"', "55000")
-    elif command["alone"] and own.no_inherit:
+        if existing.parents:
+            raise QueryError(f'cannot alter inherited constraint "{existing.name}" on relation "{table.name}"', "55000")
+    elif command["alone"] and existing.no_inherit:
         raise QueryError("constraint must be altered in child tables too", "42P16")
-    return await _store(ddl, table, column, replace(own.stored(), no_inherit=no_inherit))
+    return await _store(ddl, table, column, replace(existing.stored(), no_inherit=no_inherit))
 
 
 async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
     """DROP NOT NULL. Raises: 42P16 for a primary key column, 42601 for an identity column."""
     column = build.existing_column(table, command["name"])
-    own, stored = _of(ddl, table, column), column.not_null_constraint
-    if own is None:
+    existing, stored = _find_constraint(ddl, table, column), column.not_null_constraint
+    if existing is None:
         return table
     if stored is not None or names_all_not_nulls(ddl.catalog):  # up to version 17, a child may differ from its parent
         if command["origin"] == table.id:
-            _check_not_inherited(table, own)
-        elif own.parents or (stored is not None and stored.local):
+            _check_not_inherited(table, existing)
+        elif existing.parents or (stored is not None and stored.local):
             return table
     if column.identity:
         raise QueryError(f'column "{column.name}" of relation "{table.name}" is an identity column', "42601")
@@ -241,15 +241,15 @@ async def drop_not_null(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'column "{column.name}" is in a primary key', "42P16")
     if any(part.column_id == column.id for index in table.indexes if index.replica_identity for part in index.columns):
         raise QueryError(f'column "{column.name}" is in index used as replica identity', "42P16")
-    comments = {name: text for name, text in table.constraint_comments.items() if name != own.name}
+    comments = {name: text for name, text in table.constraint_comments.items() if name != existing.name}
     table = build.replace_column(table, replace(column, not_null=False, not_null_constraint=None))
     return await ddl.revise(table, constraint_comments=comments)
 
 
 async def _store(ddl: Ddl, table: Table, column: Column, constraint: NotNull | None) -> Table:
     """Store a column's NOT NULL constraint. The rows are validated if it becomes valid now."""
-    was = column.not_null_constraint
-    if (constraint is None or constraint.validated) and (not column.not_null or (was and not was.validated)):
+    previous = column.not_null_constraint
+    if (constraint is None or constraint.validated) and (not column.not_null or (previous and not previous.validated)):
         await verify_not_null(ddl, table, column)
     return await ddl.revise(_with(table, column, constraint))
 
@@ -258,11 +258,11 @@ def _with(table: Table, column: Column, constraint: NotNull | None) -> Table:
     return build.replace_column(table, replace(column, not_null=True, not_null_constraint=constraint))
 
 
-def _of(ddl: Ddl, table: Table, column: Column) -> NotNullConstraint | None:
+def _find_constraint(ddl: Ddl, table: Table, column: Column) -> NotNullConstraint | None:
     return next((one for one in not_nulls(ddl.catalog, table) if one.column.id == column.id), None)
 
 
-def _inherited(ddl: Ddl, parents: Sequence[Table], column: str) -> list[NotNullConstraint]:
+def _inheritable_constraints(ddl: Ddl, parents: Sequence[Table], column: str) -> list[NotNullConstraint]:
     found = (one for parent in parents for one in not_nulls(ddl.catalog, parent))
     return [one for one in found if one.column.name == column and not one.no_inherit]
 
@@ -283,11 +283,11 @@ def _check_not_partitioned(table: Table) -> None:
         raise QueryError("not-null constraints on partitioned tables cannot be NO INHERIT", "0A000")
 
 
-def _check_not_inherited(table: Table, own: NotNullConstraint) -> None:
-    if own.parents:
-        raise QueryError(f'cannot drop inherited constraint "{own.name}" of relation "{table.name}"', "42P16")
+def _check_not_inherited(table: Table, existing: NotNullConstraint) -> None:
+    if existing.parents:
+        raise QueryError(f'cannot drop inherited constraint "{existing.name}" of relation "{table.name}"', "42P16")
 
 
-def _other_inheritance(table: Table, own: NotNullConstraint, sqlstate: str) -> QueryError:
-    message = f'cannot change NO INHERIT status of NOT NULL constraint "{own.name}" on relation "{table.name}"'
+def _no_inherit_conflict(table: Table, existing: NotNullConstraint, sqlstate: str) -> QueryError:
+    message = f'cannot change NO INHERIT status of NOT NULL constraint "{existing.name}" on relation "{table.name}"'
     return QueryError(message, sqlstate)

@@ -22,20 +22,20 @@ from shardforge.sql.ddl.names import find, find_existing, find_table
 from shardforge.sql.ddl.routines.triggers import ENABLED, refuse_row_transitions, switch_for_partitions
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.inheritance import own_check, own_column
+from shardforge.sql.ddl.tables.inheritance import matching_check, matching_column
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.partitions import (
     check_rows,
     join,
     lineage,
-    lock_whole,
+    lock_with_partitions,
     pass_on,
     read_bound,
     same_definition,
 )
 from shardforge.sql.ddl.types import serial_type
 
-_PASSED: Final = frozenset(
+_PROPAGATED_COMMANDS: Final = frozenset(
     {
         "AT_DropColumn",
         "AT_AlterColumnType",
@@ -50,20 +50,20 @@ _PASSED: Final = frozenset(
 """Commands that run unchanged on each partition. `partitions.pass_on` propagates added and dropped constraints."""
 
 
-def passed_commands(before: Table, table: Table, commands: list[Node]) -> list[Node]:
+def commands_for_partitions(before: Table, table: Table, commands: list[Node]) -> list[Node]:
     """The commands to run on the partitions after they have run on the table."""
     found = []
     dropped = {command["name"] for command in commands if command["subtype"] == "AT_DropColumn"}
-    kept = {column.name for column in build.visible_columns(before)} - dropped
+    surviving = {column.name for column in build.visible_columns(before)} - dropped
     for command in commands:
         subtype = command["subtype"]
-        if subtype == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in kept:
+        if subtype == "AT_AddColumn" and command["def"]["ColumnDef"]["colname"] not in surviving:
             found.append({**command, "def": {"ColumnDef": as_stored(table, command["def"]["ColumnDef"])}})
         elif subtype == "AT_DropConstraint" and any(check.name == command["name"] for check in before.checks):
             found.append({**command, "missing_ok": True})
         elif subtype in ENABLED:
             found.append(switch_for_partitions(table, command))
-        elif subtype in _PASSED:
+        elif subtype in _PROPAGATED_COMMANDS:
             found.append(command)
     return found
 
@@ -88,12 +88,12 @@ def as_stored(table: Table, node: Node) -> Node:
     if column.default is not None:
         default = {"contype": "CONSTR_DEFAULT", "raw_expr": {"StoredExpr": {"text": column.default}}}
         constraints.append({"Constraint": default})
-    if column.passes_not_null:
+    if column.is_not_null_inherited:
         constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})
-    made = {**node, "constraints": constraints, "inherited": True}
+    adapted = {**node, "constraints": constraints, "inherited": True}
     if serial_type(node["typeName"]):
-        made["typeName"] = {"typeOid": column.type_oid}
-    return made
+        adapted["typeName"] = {"typeOid": column.type_oid}
+    return adapted
 
 
 async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -102,7 +102,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     _require_partitioned(table)
     found = find_table(ddl, node["name"])
     ddl.require_owner(found)
-    partition = await lock_whole(ddl, found)
+    partition = await lock_with_partitions(ddl, found)
     if partition.query is not None:
         raise QueryError(f'"{partition.name}" is not a table', "42809")
     if partition.bound is not None:
@@ -124,10 +124,10 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
             raise QueryError(f'{message} "{key.name}"', "0A000")
     await _lock_related(ddl, table)
     await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
-    now = ddl.existing_table(table.id)
+    updated = ddl.existing_table(table.id)
     message = 'partition constraint of relation "{}" is violated by some row'
     await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
-    return now
+    return updated
 
 
 async def _lock_related(ddl: Ddl, table: Table) -> None:
@@ -164,10 +164,10 @@ def _check_columns(ddl: Ddl, table: Table, partition: Table) -> None:
                 detail="The new partition may contain only the columns present in parent.",
             )
     for column in build.visible_columns(table):
-        if own_column(ddl, partition, column).generated is not None and column.generated is None:
+        if matching_column(ddl, partition, column).generated is not None and column.generated is None:
             raise QueryError(f'column "{column.name}" in child table must not be a generated column', "42804")
     for check in table.checks:
-        own_check(ddl, partition, check)
+        matching_check(ddl, partition, check)
 
 
 async def before_detaching(ddl: Ddl, table: Table, command: Node) -> None:
@@ -193,7 +193,7 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     if found.id not in table.partitions:
         raise QueryError(f'relation "{found.name}" is not a partition of relation "{table.name}"', "42P01")
     partition = await ddl.lock(found, ddl.strongest_lock(table))
-    alone = replace(
+    detached = replace(
         partition,
         bound=None,
         indexes=tuple(replace(index, parent=0) for index in partition.indexes),
@@ -201,9 +201,9 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         triggers=tuple(trigger for trigger in partition.triggers if not trigger.parent),
         version=partition.version + 1,
     )
-    kept = tuple(oid for oid in table.partitions if oid != partition.id)
-    table = replace(table, partitions=kept, version=table.version + 1)
-    await ddl.put(table, alone)
+    remaining = tuple(oid for oid in table.partitions if oid != partition.id)
+    table = replace(table, partitions=remaining, version=table.version + 1)
+    await ddl.put(table, detached)
     await pass_on(ddl, partition)  # sub-partitions lose the cloned triggers too
     await _check_referring(ddl, table, partition)
     return table
@@ -212,13 +212,13 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
 async def _check_referring(ddl: Ddl, table: Table, gone: Table) -> None:
     """Raise 23503 if a foreign key still references a row of the detached partition."""
     for oid in lineage(ddl, table):
-        whole = ddl.existing_table(oid)  # the table or one of its ancestors
-        for known in _top_down(ddl, whole.referenced_by):
-            source = await ddl.lock(known, TableLockMode.SHARE)
+        ancestor = ddl.existing_table(oid)  # the table or one of its ancestors
+        for referrer in _top_down(ddl, ancestor.referenced_by):
+            source = await ddl.lock(referrer, TableLockMode.SHARE)
             for key in source.foreign_keys if source.partitioning is None else ():
-                if key.target == whole.id and key.enforced:
+                if key.target == ancestor.id and key.enforced:
                     try:
-                        await verify_foreign_key(ddl, source, key, whole)
+                        await verify_foreign_key(ddl, source, key, ancestor)
                     except QueryError as error:
                         error.message = f'removing partition "{gone.name}" violates foreign key constraint "{key.name}"'
                         raise
@@ -231,15 +231,15 @@ async def attach_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
         raise QueryError(f'"{found.name}" is not a partitioned table', "42P17")
     if found.table.partitioning is None:
         raise QueryError(f'index "{found.name}" is not partitioned', "42P17")
-    part = find_existing(ddl, node["name"])
-    if not isinstance(part, IndexRelation):
-        raise QueryError(f'"{part.name}" is not an index', "42P17")
+    child = find_existing(ddl, node["name"])
+    if not isinstance(child, IndexRelation):
+        raise QueryError(f'"{child.name}" is not an index', "42P17")
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
-    partition = await ddl.lock(part.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
-    if part.index.parent == found.id:
+    partition = await ddl.lock(child.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE, as_read=True)
+    if child.index.parent == found.id:
         return
-    _check_attachable(ddl, table, found.index, partition, part.index)
-    indexes = tuple(replace(i, parent=found.id) if i.id == part.id else i for i in partition.indexes)
+    _check_attachable(ddl, table, found.index, partition, child.index)
+    indexes = tuple(replace(i, parent=found.id) if i.id == child.id else i for i in partition.indexes)
     await ddl.revise(partition, indexes=indexes)
 
 

@@ -52,11 +52,11 @@ def check_unique(table: Table, index: Index) -> None:
     for part in table.partitioning.columns:
         # Strings that the index considers equal must be in the same partition.
         orders = {"", unrecorded(part.recorded_sort_keys)}
-        held = {own.column_id for own in index.columns if unrecorded(own.sort_keys) in orders}
+        covered = {own.column_id for own in index.columns if unrecorded(own.sort_keys) in orders}
         column = next(column for column in table.columns if column.id == part.column_id)
-        if part.column_id in held and index.exclusion:
+        if part.column_id in covered and index.exclusion:
             _check_equality(index, column)
-        if part.column_id not in held:
+        if part.column_id not in covered:
             raise QueryError(
                 "unique constraint on partitioned table must include all partitioning columns",
                 "0A000",

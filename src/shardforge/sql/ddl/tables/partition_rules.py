@@ -59,8 +59,8 @@ async def _check_partition(ddl: Ddl, table: Table, command: Node) -> None:
     if subtype == "AT_AddColumn":
         raise QueryError("cannot add column to a partition", "42809")
     if subtype == "AT_DropConstraint":
-        came = {key.name for key in table.foreign_keys if key.parent} | {i.name for i in table.indexes if i.parent}
-        if name in came or has_inherited_check(ddl, table, name):
+        inherited = {key.name for key in table.foreign_keys if key.parent} | {i.name for i in table.indexes if i.parent}
+        if name in inherited or has_inherited_check(ddl, table, name):
             raise QueryError(f'cannot drop inherited constraint "{name}" of relation "{table.name}"', "42P16")
     if subtype == "AT_AlterConstraint":
         name = command["def"]["ATAlterConstraint"]["conname"]
@@ -125,6 +125,6 @@ async def _check_not_null(ddl: Ddl, table: Table, names: list[str]) -> None:
         partition = await ddl.lock(known, TableLockMode.ACCESS_SHARE)
         for column in build.visible_columns(partition):
             own = column.not_null_constraint
-            if column.name in names and not (column.passes_not_null and (own is None or own.validated)):
+            if column.name in names and not (column.is_not_null_inherited and (own is None or own.validated)):
                 detail = f'Column "{column.name}" of relation "{partition.name}" is not already NOT NULL.'
                 raise QueryError(_ADDED_TO_ALL, "42P16", detail=detail, hint=_NO_ONLY)

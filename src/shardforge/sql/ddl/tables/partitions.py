@@ -52,14 +52,14 @@ from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
 from shardforge.sql.ddl.indexes.exclusions import build_exclusion
 from shardforge.sql.ddl.names import schema_of, strings
-from shardforge.sql.ddl.operator_classes.hash_keys import hashed_by
+from shardforge.sql.ddl.operator_classes.hash_keys import with_hash_class
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
 from shardforge.sql.ddl.tables.constant_keys import is_constant
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
 from shardforge.sql.ddl.tables.like import key_like
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, check_referable, columns_in
-from shardforge.sql.ddl.tables.text_orders import renewed, with_new_records
+from shardforge.sql.ddl.tables.text_orders import renewed, with_current_key_metadata
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
@@ -75,7 +75,7 @@ _STRATEGIES: Final = {
     "PARTITION_STRATEGY_RANGE": RANGE,
     "PARTITION_STRATEGY_HASH": HASH,
 }
-_NAMES: Final = {LIST: "list", RANGE: "range", HASH: "hash"}
+_STRATEGY_NAMES: Final = {LIST: "list", RANGE: "range", HASH: "hash"}
 
 
 async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
@@ -95,10 +95,10 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             _check_computed_from(table, {build.existing_column(table, name).id})
         if "sval" in element.get("expr", {}).get("A_Const", {}):
             raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
-        named = strings(element.get("opclass", [])) if strategy == HASH else []
-        own = own_class(ddl.catalog, "hash", named, ddl.search_path)
-        if own is not None and ddl.ctx.access is not None and len(named) > 1:
-            ddl.ctx.access.require(ddl.catalog.schema_for_lookup(named[-2], ddl.search_path), "U")
+        class_name = strings(element.get("opclass", [])) if strategy == HASH else []
+        own = own_class(ddl.catalog, "hash", class_name, ddl.search_path)
+        if own is not None and ddl.ctx.access is not None and len(class_name) > 1:
+            ddl.ctx.access.require(ddl.catalog.schema_for_lookup(class_name[-2], ddl.search_path), "U")
         part = index_part(ddl, table, element if own is None else {**element, "opclass": []}, "btree", places_rows=True)
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
@@ -110,7 +110,7 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             column = replace(column, order=order, digest=digest)
         elif strategy == RANGE:
             column = replace(column, order=part.order, digest=part.digest)
-        columns.append(column if own is None else await hashed_by(ddl, column, own))
+        columns.append(column if own is None else await with_hash_class(ddl, column, own))
         if part.expression is not None and is_constant(ddl, expressions.bind(ddl, table, part.expression)):
             raise QueryError("cannot use constant expression as partition key", "42P17")
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
@@ -118,7 +118,7 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise unsupported("a user-defined operator class on an expression over a column with a collation")
     if any(one.own_class for one in columns) and any(one.order for one in columns):
         raise unsupported("a partition key with a nondeterministic collation and a user-defined operator class")
-    return with_new_records(ddl, table, Partitioning(strategy, tuple(columns)))
+    return with_current_key_metadata(ddl, table, Partitioning(strategy, tuple(columns)))
 
 
 def _check_computed_from(table: Table, used: set[int]) -> None:
@@ -146,7 +146,7 @@ async def read_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partitio
         raise QueryError(f'partition "{name}" would overlap partition "{clash}"', "42P17")
     for part in siblings:
         if part.bound is not None and part.bound.default:  # the default partition loses the new partition's values
-            await lock_whole(ddl, part)
+            await lock_with_partitions(ddl, part)
     return bound
 
 
@@ -159,7 +159,7 @@ async def bound_of(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionB
             raise QueryError("a hash-partitioned table may not have a default partition", "42P16")
         return PartitionBound(parent.id, "DEFAULT", default=True)
     if node["strategy"] != strategy:
-        raise QueryError(f"invalid bound specification for a {_NAMES[strategy]} partition", "42P16")
+        raise QueryError(f"invalid bound specification for a {_STRATEGY_NAMES[strategy]} partition", "42P16")
     if strategy == HASH:
         return _hash_bound(parent, node)
     if strategy == RANGE:
@@ -167,16 +167,16 @@ async def bound_of(ddl: Ddl, parent: Table, name: str, node: Node) -> PartitionB
     [column] = parent.partitioning.columns
     encode = bound_encoder([column])
     values = [await _value(ddl, parent, column, datum) for datum in node["listdatums"]]
-    texts = dict.fromkeys(_shown(value, column.type_oid) for value in values)
+    texts = dict.fromkeys(_format_bound_value(value, column.type_oid) for value in values)
     keys = tuple(dict.fromkeys(encode([value]) for value in values))
     return PartitionBound(parent.id, f"FOR VALUES IN ({', '.join(texts)})", keys=keys)
 
 
-async def lock_whole(ddl: Ddl, table: Table) -> Table:
+async def lock_with_partitions(ddl: Ddl, table: Table) -> Table:
     """Lock a table and all its partitions exclusively, and return its latest descriptor."""
     locked = await ddl.lock_exclusively(table)
     for partition in partitions_of(ddl.catalog, locked):
-        await lock_whole(ddl, partition)
+        await lock_with_partitions(ddl, partition)
     return locked
 
 
@@ -197,8 +197,8 @@ async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partit
     for word, datums in (("FROM", node["lowerdatums"]), ("TO", node["upperdatums"])):
         if len(datums) != len(parent.partitioning.columns):
             raise QueryError(f"{word} must specify exactly one value per partitioning column", "42P16")
-    lower, lower_text = await _edge(ddl, parent, node["lowerdatums"])
-    upper, upper_text = await _edge(ddl, parent, node["upperdatums"])
+    lower, lower_text = await _range_endpoint(ddl, parent, node["lowerdatums"])
+    upper, upper_text = await _range_endpoint(ddl, parent, node["upperdatums"])
     if lower >= upper:
         raise QueryError(
             f'empty range bound specified for partition "{name}"',
@@ -209,29 +209,29 @@ async def _range_bound(ddl: Ddl, parent: Table, name: str, node: Node) -> Partit
     return PartitionBound(parent.id, text, lower=lower, upper=upper)
 
 
-async def _edge(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str]:
+async def _range_endpoint(ddl: Ddl, parent: Table, datums: list[Node]) -> tuple[bytes, str]:
     """Return the encoded key and the text of one end of a range bound."""
     assert parent.partitioning is not None, "checked by the caller"
     columns = parent.partitioning.columns
-    key, texts, ended = b"", [], ""
+    key, texts, infinity = b"", [], ""
     for column, datum in zip(columns, datums, strict=True):
-        special = _special(datum)
-        if ended and special != ended:
-            raise QueryError(f"every bound following {ended} must also be {ended}", "42804")
-        if special:
-            key += ABOVE_ALL if special == "MAXVALUE" and not ended else b""
-            ended = special
-            texts.append(special)
+        keyword = _infinity_keyword(datum)
+        if infinity and keyword != infinity:
+            raise QueryError(f"every bound following {infinity} must also be {infinity}", "42804")
+        if keyword:
+            key += ABOVE_ALL if keyword == "MAXVALUE" and not infinity else b""
+            infinity = keyword
+            texts.append(keyword)
             continue
         value = await _value(ddl, parent, column, datum)
         if value is None:
             raise QueryError("cannot specify NULL in range bound", "42P17")
         key += bound_encoder([column])([value])
-        texts.append(_shown(value, column.type_oid))
+        texts.append(_format_bound_value(value, column.type_oid))
     return key, f"({', '.join(texts)})"
 
 
-def _special(datum: Node) -> str:
+def _infinity_keyword(datum: Node) -> str:
     """Return MINVALUE or MAXVALUE, or '' for an ordinary value."""
     fields = datum.get("ColumnRef", {}).get("fields", [])
     name = fields[0]["String"]["sval"] if len(fields) == 1 and "String" in fields[0] else ""
@@ -246,7 +246,7 @@ async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) ->
     return evaluator(ddl, parent, bound)(())
 
 
-def _shown(value: Any, type_oid: int) -> str:
+def _format_bound_value(value: Any, type_oid: int) -> str:
     """Format a bound's value as pg_get_expr does.
 
     A non-negative integer (oid 23), or a non-negative numeric (oid 1700) with a decimal point, needs no quotes.
@@ -289,19 +289,19 @@ def _level(ddl: Ddl, oid: int, key: Sequence[Expression]) -> Level:
     """The bounds that decide whether a row belongs in a partition. Only a default partition needs its siblings'."""
     partition = ddl.existing_table(oid)
     assert partition.bound is not None, "it is a partition"
-    above = ddl.existing_table(partition.bound.parent)
-    assert above.partitioning is not None, "it has a partition"
-    deciding = partitions_of(ddl.catalog, above) if partition.bound.default else [partition]
-    return Level(above.partitioning, [(one.id, one.bound) for one in deciding if one.bound is not None], oid, key)
+    parent = ddl.existing_table(partition.bound.parent)
+    assert parent.partitioning is not None, "it has a partition"
+    deciding = partitions_of(ddl.catalog, parent) if partition.bound.default else [partition]
+    return Level(parent.partitioning, [(one.id, one.bound) for one in deciding if one.bound is not None], oid, key)
 
 
 def lineage(ddl: Ddl, table: Table) -> set[int]:
     """The oids of the table and its partitioned ancestors."""
     found: set[int] = {table.id}
     while table.bound is not None:
-        above = ddl.existing_table(table.bound.parent)  # a partition's parent always exists
-        found.add(above.id)
-        table = above
+        parent = ddl.existing_table(table.bound.parent)  # a partition's parent always exists
+        found.add(parent.id)
+        table = parent
     return found
 
 
@@ -328,7 +328,7 @@ async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound,
     await ddl.revise(partition, bound=bound)
     current = ddl.existing_table(parent.id)
     await ddl.revise(current, partitions=(*current.partitions, partition.id))
-    await _conform(ddl, ddl.existing_table(parent.id), ddl.existing_table(partition.id), None, empty=empty)
+    await _sync_partition(ddl, ddl.existing_table(parent.id), ddl.existing_table(partition.id), None, empty=empty)
     siblings = partitions_of(ddl.catalog, ddl.existing_table(parent.id))
     default = next((part for part in siblings if part.bound and part.bound.default), None)
     if default is not None and not bound.default:
@@ -348,50 +348,50 @@ async def pass_on(ddl: Ddl, before: Table) -> None:
     mode = ddl.strongest_lock(table)
     with ddl.permitted():
         for partition in partitions_of(ddl.catalog, table):
-            await _conform(ddl, table, await ddl.lock(partition, mode), before, empty=False)
+            await _sync_partition(ddl, table, await ddl.lock(partition, mode), before, empty=False)
 
 
-async def pass_on_losses(ddl: Ddl, before: Table) -> None:
+async def propagate_drops(ddl: Ddl, before: Table) -> None:
     """Like `pass_on`, but propagate only what was dropped."""
-    now = ddl.existing_table(before.id)
-    both = replace(
+    current = ddl.existing_table(before.id)
+    combined = replace(
         before,
-        indexes=(*before.indexes, *now.indexes),
-        checks=(*before.checks, *now.checks),
-        foreign_keys=(*before.foreign_keys, *now.foreign_keys),
+        indexes=(*before.indexes, *current.indexes),
+        checks=(*before.checks, *current.checks),
+        foreign_keys=(*before.foreign_keys, *current.foreign_keys),
     )
-    await pass_on(ddl, both)
+    await pass_on(ddl, combined)
 
 
-async def _conform(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
+async def _sync_partition(ddl: Ddl, table: Table, partition: Table, before: Table | None, *, empty: bool) -> None:
     """Update a partition's copies of its parent's checks, indexes, foreign keys and triggers.
 
     `before` is the parent as it was last propagated, or None if the partition has just been created or attached.
     """
-    start = partition
+    original = partition
     for index in () if before is None else before.indexes:
         if index.name and all(index.id != kept.id for kept in table.indexes):
             partition = await _without_index(ddl, partition, index)
-    gone = set() if before is None else _parts(before) - _parts(table)
-    if gone:
-        keys = tuple(key for key in partition.foreign_keys if key.parent not in gone)
-        triggers = tuple(trigger for trigger in partition.triggers if trigger.parent not in gone)
+    dropped = set() if before is None else _parts(before) - _parts(table)
+    if dropped:
+        keys = tuple(key for key in partition.foreign_keys if key.parent not in dropped)
+        triggers = tuple(trigger for trigger in partition.triggers if trigger.parent not in dropped)
         partition = await ddl.revise(partition, foreign_keys=keys, triggers=triggers)
-    known = set() if before is None else {*_parts(before), *(index.id for index in before.indexes)}
+    propagated = set() if before is None else {*_parts(before), *(index.id for index in before.indexes)}
     for check in table.checks:
-        if check.oid not in known:
+        if check.oid not in propagated:
             partition = await _with_check(ddl, partition, check, joins=before is None)
     for index in table.indexes:
-        if index.name and index.id not in known:
+        if index.name and index.id not in propagated:
             partition = await _with_index(ddl, table, partition, index, empty=empty, joins=before is None)
     for key in table.foreign_keys:
-        if key.oid not in known:
+        if key.oid not in propagated:
             partition = await _with_foreign_key(ddl, table, partition, key, empty=empty)
     for trigger in table.triggers:
-        if trigger.row and trigger.oid not in known:
+        if trigger.row and trigger.oid not in propagated:
             partition = await _with_trigger(ddl, table, partition, trigger)
-    if partition.partitioning is not None and partition is not start:
-        await pass_on(ddl, start)
+    if partition.partitioning is not None and partition is not original:
+        await pass_on(ddl, original)
 
 
 def _parts(table: Table) -> set[int]:
@@ -399,9 +399,9 @@ def _parts(table: Table) -> set[int]:
     return found | {key.oid for key in table.foreign_keys} | {trigger.oid for trigger in table.triggers}
 
 
-async def _without_index(ddl: Ddl, partition: Table, gone: Index) -> Table:
-    own = next((index for index in partition.indexes if index.parent == gone.id), None)
-    return partition if own is None else await drop_key(ddl, partition, own)
+async def _without_index(ddl: Ddl, partition: Table, dropped: Index) -> Table:
+    child_index = next((index for index in partition.indexes if index.parent == dropped.id), None)
+    return partition if child_index is None else await drop_key(ddl, partition, child_index)
 
 
 async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) -> Table:
@@ -410,10 +410,10 @@ async def _with_check(ddl: Ddl, partition: Table, check: Check, *, joins: bool) 
         if not joins:
             build.merge_check(ddl, partition, check)
         return partition
-    made = replace(check, oid=await ddl.new_oid())
+    copied = replace(check, oid=await ddl.new_oid())
     if check.validated:
-        await verify_check(ddl, partition, made)
-    return await ddl.revise(partition, checks=(*partition.checks, made))
+        await verify_check(ddl, partition, copied)
+    return await ddl.revise(partition, checks=(*partition.checks, copied))
 
 
 async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *, empty: bool, joins: bool) -> Table:
@@ -435,13 +435,13 @@ async def _with_index(ddl: Ddl, table: Table, partition: Table, index: Index, *,
     columns, include = _columns_for(table, partition, index)
     names = index_names(ddl.catalog, partition, columns, "excl" if index.exclusion else "idx", include)
     name = ddl.free_name(schema_of(ddl, partition), names)
-    made = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
-    made = renewed(ddl, partition, replace(made, comment=None, replica_identity=False))
+    copied = replace(index, id=oid, number=oid, name=name, columns=columns, include=include, parent=index.id)
+    copied = renewed(ddl, partition, replace(copied, comment=None, replica_identity=False))
     if index.exclusion:
-        made = replace(made, constraint_oid=await ddl.new_oid())
+        copied = replace(copied, constraint_oid=await ddl.new_oid())
     if empty:
-        return await ddl.revise(build.with_index(partition, made))
-    return await (build_exclusion if index.exclusion else build_index)(ddl, build.with_index(partition, made), made)
+        return await ddl.revise(build.with_index(partition, copied))
+    return await (build_exclusion if index.exclusion else build_index)(ddl, build.with_index(partition, copied), copied)
 
 
 def _columns_for(table: Table, partition: Table, index: Index) -> tuple[tuple[IndexColumn, ...], tuple[int, ...]]:
@@ -462,7 +462,7 @@ def _matching_indexes(ddl: Ddl, table: Table, partition: Table, index: Index) ->
     ]
 
 
-def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, own: Index) -> bool:
+def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, child_index: Index) -> bool:
     """Whether a partition's index has the same definition as its parent's index, ignoring sort order."""
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
@@ -472,14 +472,14 @@ def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, own:
         return [replace(part, expression=None, grouped=False, sorted_terms=False, key_revision=0) for part in plain]
 
     columns, include = _columns_for(table, partition, index)
-    facts = ("unique", "method", "deferrable", "nulls_not_distinct", "exclusion")
-    alike = all(getattr(own, fact) == getattr(index, fact) for fact in facts)
+    attributes = ("unique", "method", "deferrable", "nulls_not_distinct", "exclusion")
+    alike = all(getattr(child_index, fact) == getattr(index, fact) for fact in attributes)
     texts = zip(
-        (own.predicate, *(part.expression for part in own.columns)),
+        (child_index.predicate, *(part.expression for part in child_index.columns)),
         (index.predicate, *(part.expression for part in columns)),
         strict=True,
     )
-    alike = alike and own.include == include and unordered(own.columns) == unordered(columns)
+    alike = alike and child_index.include == include and unordered(child_index.columns) == unordered(columns)
     return alike and all(expressions.are_alike(ddl, partition, *pair) for pair in texts)
 
 
@@ -487,9 +487,9 @@ async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: Forei
     ids = attnums_in(table, partition)
     columns = tuple(ids[attnum] for attnum in key.columns)
     deleted = tuple(ids[attnum] for attnum in key.delete_columns)
-    wanted = replace(key, columns=columns, delete_columns=deleted, parent=0)
+    expected = replace(key, columns=columns, delete_columns=deleted, parent=0)
     for own in partition.foreign_keys:
-        alike = replace(own, oid=key.oid, name=key.name, validated=key.validated) == wanted
+        alike = replace(own, oid=key.oid, name=key.name, validated=key.validated) == expected
         if alike and (own.validated or not own.enforced):
             keys = tuple(replace(own, parent=key.oid) if other is own else other for other in partition.foreign_keys)
             return await ddl.revise(partition, foreign_keys=keys)
@@ -498,12 +498,12 @@ async def _with_foreign_key(ddl: Ddl, table: Table, partition: Table, key: Forei
         names = {column.id: column.name for column in partition.columns}
         choices = object_names(partition.name, "_".join(names[attnum] for attnum in columns), "fkey")
         name = next(choice for choice in choices if choice not in taken)
-    made = replace(wanted, oid=await ddl.new_oid(), name=name, parent=key.oid)
+    copied = replace(expected, oid=await ddl.new_oid(), name=name, parent=key.oid)
     target = ddl.existing_table(key.target)  # the foreign key guarantees that it exists
     if key.validated and not empty:
         await keep_referenced(ddl, target)
-        await verify_foreign_key(ddl, partition, made, ddl.existing_table(target.id))
-    partition = await ddl.revise(partition, foreign_keys=(*partition.foreign_keys, made))
+        await verify_foreign_key(ddl, partition, copied, ddl.existing_table(target.id))
+    partition = await ddl.revise(partition, foreign_keys=(*partition.foreign_keys, copied))
     target = ddl.existing_table(target.id)
     if partition.id not in target.referenced_by:
         await ddl.revise(target, referenced_by=(*target.referenced_by, partition.id))
@@ -515,5 +515,5 @@ async def _with_trigger(ddl: Ddl, table: Table, partition: Table, trigger: Trigg
         raise QueryError(f'trigger "{trigger.name}" for relation "{partition.name}" already exists', "42710")
     ids = attnums_in(table, partition)
     columns = tuple(ids[attnum] for attnum in trigger.columns)
-    made = replace(trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None)
-    return await ddl.revise(partition, triggers=(*partition.triggers, made))
+    copied = replace(trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None)
+    return await ddl.revise(partition, triggers=(*partition.triggers, copied))

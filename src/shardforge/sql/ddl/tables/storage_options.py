@@ -64,7 +64,7 @@ _TABLE: Final[dict[str, _Kind]] = {
     "shard_key": None,
     "sharding": None,
 }
-_OF_CLASSES: Final[dict[str, _Kind]] = {
+_OPCLASS_OPTIONS: Final[dict[str, _Kind]] = {
     "siglen": _Integer(1, 2024),
     "numranges": _Integer(1, 252),
     "values_per_range": _Integer(8, 256),
@@ -107,14 +107,14 @@ def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
     found: dict[str, str] = {}
     for option in options:
         element = option["DefElem"]
-        name, space = element["defname"], element.get("defnamespace")
-        if space == "toast":
+        name, namespace = element["defname"], element.get("defnamespace")
+        if namespace == "toast":
             if name not in _TOAST:
                 raise QueryError(f'unrecognized parameter "{name}"', "22023")
             _check_value(name, option_text(element.get("arg")), _TOAST[name])
             continue
-        if space is not None:
-            raise QueryError(f'unrecognized parameter namespace "{space}"', "22023")
+        if namespace is not None:
+            raise QueryError(f'unrecognized parameter namespace "{namespace}"', "22023")
         if name == "oids" and not index:
             if option_text(element.get("arg")) not in ("false", "off", "0"):
                 raise QueryError("tables declared WITH OIDS are not supported", "0A000")
@@ -132,11 +132,11 @@ def check_class_options(options: list[Node]) -> None:
     """Validate the options of an index column's operator class, which have no effect. Raises: 22023."""
     names = [option["DefElem"]["defname"] for option in options]
     for name, option in zip(names, options, strict=True):
-        if name not in _OF_CLASSES:
+        if name not in _OPCLASS_OPTIONS:
             raise QueryError(f'unrecognized parameter "{name}"', "22023")
         if names.count(name) > 1:
             raise QueryError(f'parameter "{name}" specified more than once', "22023")
-        _check_value(name, option_text(option["DefElem"].get("arg")), _OF_CLASSES[name])
+        _check_value(name, option_text(option["DefElem"].get("arg")), _OPCLASS_OPTIONS[name])
 
 
 def _check_value(name: str, value: str, kind: _Kind) -> None:
@@ -161,8 +161,8 @@ def changed_options(options: tuple[str, ...], command: Node, *, index: bool = Fa
     if resets and any("arg" in item["DefElem"] for item in items):
         raise QueryError("RESET must not include values for parameters", "42601")
     names = named_options(command)
-    left = {name: value for name, _, value in (option.partition("=") for option in options) if name not in names}
-    return left if resets else left | read_options(items, index=index)
+    remaining = {name: value for name, _, value in (option.partition("=") for option in options) if name not in names}
+    return remaining if resets else remaining | read_options(items, index=index)
 
 
 def named_options(command: Node) -> set[str]:

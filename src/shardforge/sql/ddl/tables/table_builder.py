@@ -27,7 +27,7 @@ from shardforge.sql.catalog.operator_classes import default_class
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find_existing, schema_of, shown, split_name, strings
-from shardforge.sql.ddl.privileges.statement_rights import may_reference
+from shardforge.sql.ddl.privileges.statement_rights import require_references
 from shardforge.sql.ddl.sequence_options import apply_options
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
@@ -88,7 +88,7 @@ def primary_key(table: Table) -> Index | None:
     return next((index for index in table.indexes if index.is_primary_key), None)
 
 
-def placing_key(table: Table) -> Index | None:
+def storage_key(table: Table) -> Index | None:
     """The primary key under which rows are stored, or None if they are keyed by a hidden row number."""
     key = primary_key(table)
     return key if key is not None and key.primary else None
@@ -106,11 +106,11 @@ def next_column_id(table: Table) -> int:
 
 def require_valid_not_null(table: Table, column: Column) -> None:
     """Raises: 55000 if the column's NOT NULL is NOT VALID."""
-    own = column.not_null_constraint
-    if own is not None and not own.validated:
+    constraint = column.not_null_constraint
+    if constraint is not None and not constraint.validated:
         hint = "You might need to validate it using ALTER TABLE ... VALIDATE CONSTRAINT."
         raise QueryError(
-            f'incompatible NOT VALID constraint "{own.name}" on relation "{table.name}"', "55000", hint=hint
+            f'incompatible NOT VALID constraint "{constraint.name}" on relation "{table.name}"', "55000", hint=hint
         )
 
 
@@ -122,61 +122,61 @@ def row_layout(table: Table) -> tuple[tuple[int, int], ...]:
 # ---- columns -------------------------------------------------------------------------------------
 
 
-async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: Extras) -> Table:
+async def add_column(ddl: Ddl, table: Table, definition: ColumnDefinition, extras: Extras) -> Table:
     """Add a column to the table, and its sequence, if any, to `extras`. Raises: 42701."""
     yield_point()  # a table may have 1,600 columns, and adding each scans the earlier ones
     others = [c for c in table.columns if not c.hidden]
-    if wanted.name in [c.name for c in others if not c.dropped]:
-        raise QueryError(f'column "{wanted.name}" of relation "{table.name}" already exists', "42701")
-    if wanted.name in SYSTEM_COLUMNS:
-        raise QueryError(f'column name "{wanted.name}" conflicts with a system column name', "42701")
+    if definition.name in [c.name for c in others if not c.dropped]:
+        raise QueryError(f'column "{definition.name}" of relation "{table.name}" already exists', "42701")
+    if definition.name in SYSTEM_COLUMNS:
+        raise QueryError(f'column name "{definition.name}" conflicts with a system column name', "42701")
     column_id = next_column_id(table)
     if column_id > 1600:
         raise QueryError("tables can have at most 1600 columns", "54011")
-    default = wanted.default_text
-    if wanted.serial or wanted.identity:
-        sequence = await owned_sequence(ddl, table, wanted, column_id, extras)
+    default = definition.default_text
+    if definition.serial or definition.identity:
+        sequence = await owned_sequence(ddl, table, definition, column_id, extras)
         extras.sequences.append(sequence)
-        if wanted.serial:
+        if definition.serial:
             default = _serial_default(ddl, sequence)
     column = Column(
         id=column_id,
-        name=wanted.name,
-        type_oid=wanted.type_oid,
-        typmod=wanted.typmod,
-        not_null=wanted.not_null,
+        name=definition.name,
+        type_oid=definition.type_oid,
+        typmod=definition.typmod,
+        not_null=definition.not_null,
         default=default,
-        identity=wanted.identity,
-        collation=wanted.collation,
-        domain=wanted.domain,
+        identity=definition.identity,
+        collation=definition.collation,
+        domain=definition.domain,
     )
     comments = table.column_comments
-    if wanted.comment is not None:
-        comments = {**comments, column_id: wanted.comment}
+    if definition.comment is not None:
+        comments = {**comments, column_id: definition.comment}
     hidden = [c for c in table.columns if c.hidden]
     return replace(table, columns=(*others, column, *hidden), column_comments=comments)
 
 
-def add_default(ddl: Ddl, table: Table, wanted: ColumnDefinition, sequences: list[Sequence]) -> Table:
+def add_default(ddl: Ddl, table: Table, definition: ColumnDefinition, sequences: list[Sequence]) -> Table:
     """Add a column's default, if it has one. The default may reference the table and the new `sequences`."""
-    if wanted.default is None:
+    if definition.default is None:
         return table
-    column = existing_column(table, wanted.name)
-    with finding(ddl, (table, *sequences), wanted.default):
-        default = expressions.default(ddl, table, column, wanted.default)
+    column = existing_column(table, definition.name)
+    with finding(ddl, (table, *sequences), definition.default):
+        default = expressions.default(ddl, table, column, definition.default)
     return replace_column(table, replace(column, default=default))
 
 
-def add_generated(ddl: Ddl, table: Table, wanted: ColumnDefinition) -> Table:
+def add_generated(ddl: Ddl, table: Table, definition: ColumnDefinition) -> Table:
     """Add a column's generation expression, if it has one. The expression may use any other column."""
-    if wanted.generated is None and wanted.generated_text is None:
+    if definition.generated is None and definition.generated_text is None:
         return table
-    column = column_named(table, wanted.name)
+    column = column_named(table, definition.name)
     assert column is not None, "the column has been added"
-    column, text = replace(column, virtual=wanted.virtual), wanted.generated_text
-    if wanted.generated is not None:
-        with finding(ddl, (table,), wanted.generated):
-            text = expressions.generated(ddl, table, column, wanted.generated)
+    column, text = replace(column, virtual=definition.virtual), definition.generated_text
+    if definition.generated is not None:
+        with finding(ddl, (table,), definition.generated):
+            text = expressions.generated(ddl, table, column, definition.generated)
     column = replace(column, generated=text)
     table = with_text_order(ddl, table, replace_column(table, column))
     return replace_column(table, replace(column, semantics=new_semantics(ddl, table, column)))
@@ -196,7 +196,7 @@ def _serial_default(ddl: Ddl, sequence: Sequence) -> str:
 
 async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, column_id: int, extras: Extras) -> Sequence:
     taken = [s.name for s in extras.sequences] + [table.name]
-    name = _wanted_name(ddl, table, wanted.identity_options, taken)
+    name = _explicit_sequence_name(ddl, table, wanted.identity_options, taken)
     if name is None:
         name = ddl.free_name(schema_of(ddl, table), object_names(table.name, wanted.name, "seq"), taken)
     oid = await ddl.new_oid()
@@ -224,7 +224,7 @@ async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, colum
     return apply_options(ddl, base, options, created=True, identity=bool(wanted.identity))
 
 
-def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:
+def _explicit_sequence_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:
     """The SEQUENCE NAME option of an identity column, which dumps of a renamed table rely on.
 
     Raises: 42601 if it is repeated, 42P01 if its schema is not the table's, 42P07 if the name is taken.
@@ -239,7 +239,7 @@ def _wanted_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) 
         raise QueryError(f'relation "{shown(schema_name, table.name)}" does not exist', "42P01")
     if name in taken:
         raise QueryError(f'relation "{name}" already exists', "42P07")
-    ddl.ensure_free(schema, name)
+    ddl.ensure_name_unused(schema, name)
     return name
 
 
@@ -256,77 +256,77 @@ def add_rowid(ddl: Ddl, table: Table) -> Table:
     return replace(table, columns=(*table.columns, column), indexes=(index, *table.indexes))
 
 
-async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition, *, state: str = "public") -> Table:
+async def add_key(ddl: Ddl, table: Table, definition: KeyDefinition, *, state: str = "public") -> Table:
     """Add the index of a PRIMARY KEY or UNIQUE constraint. The index that holds the rows comes first.
 
     Raises: 42P16 for a second primary key, 42703 for an unknown column, 42701 for a repeated column.
     """
-    word = "primary key" if wanted.primary else "unique"
-    if wanted.primary and primary_key(table) is not None:
+    word = "primary key" if definition.primary else "unique"
+    if definition.primary and primary_key(table) is not None:
         raise QueryError(
-            f'multiple primary keys for table "{table.name}" are not allowed', "42P16", position=wanted.position
+            f'multiple primary keys for table "{table.name}" are not allowed', "42P16", position=definition.position
         )
-    columns = [_key_column(table, name, wanted.position) for name in wanted.columns]
+    columns = [_key_column(table, name, definition.position) for name in definition.columns]
     for position, column in enumerate(columns):
         if column in columns[:position]:
             raise QueryError(
-                f'column "{column.name}" appears twice in {word} constraint', "42701", position=wanted.position
+                f'column "{column.name}" appears twice in {word} constraint', "42701", position=definition.position
             )
     for column in columns:
         require_order(column.type_oid)
-    include = tuple(_key_column(table, name, wanted.position).id for name in wanted.include)
-    what = "primary keys" if wanted.primary else "unique constraints"
+    include = tuple(_key_column(table, name, definition.position).id for name in definition.include)
+    what = "primary keys" if definition.primary else "unique constraints"
     expressions.refuse_virtual(table, {*include, *(column.id for column in columns)}, what)
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
-    if wanted.name is not None:
-        if wanted.name in taken or ddl.catalog.relation_in(schema, wanted.name) is not None:
-            raise QueryError(f'relation "{wanted.name}" already exists', "42P07")
-        if wanted.name in table.constraint_names():
-            raise duplicate_constraint(wanted.name, table.name)
-        name = wanted.name
+    if definition.name is not None:
+        if definition.name in taken or ddl.catalog.relation_in(schema, definition.name) is not None:
+            raise QueryError(f'relation "{definition.name}" already exists', "42P07")
+        if definition.name in table.constraint_names():
+            raise duplicate_constraint(definition.name, table.name)
+        name = definition.name
     else:
-        if wanted.primary:
+        if definition.primary:
             label = object_names(table.name, None, "pkey")
         else:
-            label = object_names(table.name, "_".join(wanted.columns + wanted.include), "key")
+            label = object_names(table.name, "_".join(definition.columns + definition.include), "key")
         name = ddl.free_name(schema, label, {*taken, *table.constraint_names()})
-    if wanted.primary:
+    if definition.primary:
         for column in columns:
             _check_key_not_null(table, column)
             table = replace_column(table, replace(column, not_null=True))
     oid = TableId(await ddl.new_oid())
-    placing = places_rows(table, wanted)
+    stores_rows = places_rows(table, definition)
     index = Index(
         id=oid,
         name=name,
-        number=1 if placing else oid,
+        number=1 if stores_rows else oid,
         columns=tuple(with_order(ddl, table, IndexColumn(c.id, type_oid=c.type_oid)) for c in columns),
-        unique=not wanted.deferrable,
-        primary=placing,
+        unique=not definition.deferrable,
+        primary=stores_rows,
         constraint=True,
         constraint_oid=await ddl.new_oid(),
         include=include,
         state=state,
-        deferrable=wanted.deferrable,
-        initially_deferred=wanted.initially_deferred,
-        declared_primary=wanted.primary and not placing,
-        nulls_not_distinct=wanted.nulls_not_distinct,
+        deferrable=definition.deferrable,
+        initially_deferred=definition.initially_deferred,
+        declared_primary=definition.primary and not stores_rows,
+        nulls_not_distinct=definition.nulls_not_distinct,
     )
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
-    if placing:
+    if stores_rows:
         return replace(table, indexes=(index, *table.indexes))
     return with_index(table, index)
 
 
-def places_rows(table: Table, wanted: KeyDefinition) -> bool:
+def places_rows(table: Table, definition: KeyDefinition) -> bool:
     """Whether rows will be stored under this key.
 
     If a primary key is deferrable or has a nondeterministic collation, rows keep their hidden row numbers instead.
     """
-    collations = [column.collation for column in visible_columns(table) if column.name in wanted.columns]
-    return wanted.primary and not wanted.deferrable and not any(map(is_nondeterministic, collations))
+    collations = [column.collation for column in visible_columns(table) if column.name in definition.columns]
+    return definition.primary and not definition.deferrable and not any(map(is_nondeterministic, collations))
 
 
 def _check_key_not_null(table: Table, column: Column) -> None:
@@ -384,43 +384,43 @@ def duplicate_constraint(name: str, table: str) -> QueryError:
 # ---- checks --------------------------------------------------------------------------------------
 
 
-async def add_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+async def add_check(ddl: Ddl, table: Table, definition: CheckDefinition) -> Table:
     """Add a CHECK constraint. Raises: 42710, 42804, and binding errors."""
-    if wanted.name in table.constraint_names():
-        raise duplicate_constraint(wanted.name, table.name)
-    return with_text_order(ddl, table, replace(table, checks=(*table.checks, await new_check(ddl, table, wanted))))
+    if definition.name in table.constraint_names():
+        raise duplicate_constraint(definition.name, table.name)
+    return with_text_order(ddl, table, replace(table, checks=(*table.checks, await new_check(ddl, table, definition))))
 
 
-async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
+async def new_check(ddl: Ddl, table: Table, definition: CheckDefinition) -> Check:
     """Build a CHECK from its definition. Raises: 42804, 42P16, and binding errors."""
-    if wanted.expression is not None:
-        text, used = expressions.check(ddl, table, wanted.expression)
+    if definition.expression is not None:
+        text, used = expressions.check(ddl, table, definition.expression)
     else:
-        assert wanted.text is not None, "a check has an expression"
-        text, used = wanted.text, frozenset()
-    name = wanted.name
+        assert definition.text is not None, "a check has an expression"
+        text, used = definition.text, frozenset()
+    name = definition.name
     if name is None:
         column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None
-        name = _free(object_names(table.name, column, "check"), table.constraint_names())
-    if wanted.no_inherit and table.partitioning is not None:
+        name = _first_free_name(object_names(table.name, column, "check"), table.constraint_names())
+    if definition.no_inherit and table.partitioning is not None:
         raise QueryError(f'cannot add NO INHERIT constraint to partitioned table "{table.name}"', "42P16")
-    validated = wanted.validated and wanted.enforced
-    return Check(await ddl.new_oid(), name, text, validated, wanted.no_inherit, wanted.enforced)
+    validated = definition.validated and definition.enforced
+    return Check(await ddl.new_oid(), name, text, validated, definition.no_inherit, definition.enforced)
 
 
-async def restate_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Table:
+async def restate_check(ddl: Ddl, table: Table, definition: CheckDefinition) -> Table:
     """Merge a local CHECK with the inherited one of that name.
 
     The local one may be ENFORCED when the parent's is not.
     """
-    other = await new_check(ddl, table, wanted)
-    own = next(check for check in table.checks if check.name == other.name)
-    if own.enforced and not other.enforced:
-        raise _conflict(table, own, "NOT ENFORCED")
-    if other.enforced and not own.enforced:
-        made = replace(own, enforced=True, validated=other.validated)
-        table = replace(table, checks=tuple(made if check is own else check for check in table.checks))
-    merge_check(ddl, table, other)
+    local = await new_check(ddl, table, definition)
+    inherited = next(check for check in table.checks if check.name == local.name)
+    if inherited.enforced and not local.enforced:
+        raise _conflict(table, inherited, "NOT ENFORCED")
+    if local.enforced and not inherited.enforced:
+        merged = replace(inherited, enforced=True, validated=local.validated)
+        table = replace(table, checks=tuple(merged if check is inherited else check for check in table.checks))
+    merge_check(ddl, table, local)
     return table
 
 
@@ -441,40 +441,40 @@ def merge_check(ddl: Ddl, table: Table, other: Check) -> Check:
     Returns the table's CHECK. Raises: 42710 if their expressions differ; 42P17 if either is NO INHERIT, or if the
     table's is NOT VALID or NOT ENFORCED while `other` is not.
     """
-    own = next((check for check in table.checks if check.name == other.name), None)
-    if own is None or not expressions.are_alike(ddl, table, own.expression, other.expression):
+    existing = next((check for check in table.checks if check.name == other.name), None)
+    if existing is None or not expressions.are_alike(ddl, table, existing.expression, other.expression):
         raise duplicate_constraint(other.name, table.name)
-    reason = "non-inherited" if own.no_inherit else "inherited" if other.no_inherit else weakness(own, other)
+    reason = "non-inherited" if existing.no_inherit else "inherited" if other.no_inherit else weakness(existing, other)
     if reason:
-        raise _conflict(table, own, reason)
-    ddl.notice(f'merging constraint "{own.name}" with inherited definition')
-    return own
+        raise _conflict(table, existing, reason)
+    ddl.notice(f'merging constraint "{existing.name}" with inherited definition')
+    return existing
 
 
-def _free(wanted: Iterable[str], used: set[str]) -> str:
-    return next(name for name in wanted if name not in used)
+def _first_free_name(candidates: Iterable[str], used: set[str]) -> str:
+    return next(name for name in candidates if name not in used)
 
 
 # ---- foreign keys --------------------------------------------------------------------------------
 
 
-async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras) -> Table:
+async def add_foreign_key(ddl: Ddl, table: Table, definition: ForeignKeyDefinition, extras: Extras) -> Table:
     """Add a foreign key, and record the updated target in `extras`. Raises: 42830, 42804, 42P01, 42703."""
-    columns = [_referencing_column(table, name) for name in wanted.columns]
-    target = _target(ddl, table, wanted, extras)
+    columns = [_referencing_column(table, name) for name in definition.columns]
+    target = _target(ddl, table, definition, extras)
     if target.temporary_session != table.temporary_session:
         kind = "temporary" if table.temporary_session else "permanent"
         raise QueryError(f"constraints on {kind} tables may reference only {kind} tables", "42P16")
-    target_columns = _target_columns(ddl, target, wanted)
+    target_columns = _target_columns(ddl, target, definition)
     if len(columns) != len(target_columns):
         raise QueryError("number of referencing and referenced columns for foreign key disagree", "42830")
     names = table.constraint_names()
-    if wanted.name is not None and wanted.name in names:
-        raise duplicate_constraint(wanted.name, table.name)
-    name = wanted.name or _free(object_names(table.name, "_".join(wanted.columns), "fkey"), names)
+    if definition.name is not None and definition.name in names:
+        raise duplicate_constraint(definition.name, table.name)
+    name = definition.name or _first_free_name(object_names(table.name, "_".join(definition.columns), "fkey"), names)
     for column in columns:
         if column.generated is not None:
-            _check_generated(wanted)
+            _check_generated(definition)
     expressions.refuse_virtual(table, {column.id for column in columns}, "foreign key constraints")
     key = ForeignKey(
         oid=await ddl.new_oid(),
@@ -482,19 +482,19 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
         columns=tuple(c.id for c in columns),
         target=target.id,
         target_columns=tuple(c.id for c in target_columns),
-        on_delete=wanted.on_delete,
-        on_update=wanted.on_update,
-        match_full=wanted.match_full,
-        deferrable=wanted.deferrable,
-        initially_deferred=wanted.initially_deferred,
-        validated=wanted.validated,
-        enforced=wanted.enforced,
-        delete_columns=_delete_columns(table, columns, wanted),
+        on_delete=definition.on_delete,
+        on_update=definition.on_update,
+        match_full=definition.match_full,
+        deferrable=definition.deferrable,
+        initially_deferred=definition.initially_deferred,
+        validated=definition.validated,
+        enforced=definition.enforced,
+        delete_columns=_delete_columns(table, columns, definition),
     )
     check_key_columns(ddl, table, key, target)
     check_referable(ddl, target)
     if target.id != table.id:
-        may_reference(ddl, target, key.target_columns)
+        require_references(ddl, target, key.target_columns)
     table = replace(table, foreign_keys=(*table.foreign_keys, key))
     if target.id == table.id:
         return replace(table, referenced_by=_with(table.referenced_by, table.id))
@@ -516,9 +516,9 @@ def check_key_columns(ddl: Ddl, source: Table, key: ForeignKey, target: Table) -
             raise QueryError(f'foreign key constraint "{key.name}" cannot be implemented', "42P21", detail=detail)
 
 
-def _delete_columns(table: Table, columns: list[Column], wanted: ForeignKeyDefinition) -> tuple[int, ...]:
+def _delete_columns(table: Table, columns: list[Column], definition: ForeignKeyDefinition) -> tuple[int, ...]:
     chosen = []
-    for name in wanted.delete_columns:
+    for name in definition.delete_columns:
         column = _referencing_column(table, name)
         if column not in columns:
             raise QueryError(f'column "{name}" referenced in ON DELETE SET action must be part of foreign key', "42P10")
@@ -531,8 +531,8 @@ def _with(ids: tuple[TableId, ...], added: TableId) -> tuple[TableId, ...]:
     return ids if added in ids else (*ids, added)
 
 
-def _check_generated(wanted: ForeignKeyDefinition) -> None:
-    for word, action in (("DELETE", wanted.on_delete), ("UPDATE", wanted.on_update)):
+def _check_generated(definition: ForeignKeyDefinition) -> None:
+    for word, action in (("DELETE", definition.on_delete), ("UPDATE", definition.on_update)):
         if action in "nd" or (word == "UPDATE" and action == "c"):
             raise QueryError(
                 f"invalid ON {word} action for foreign key constraint containing generated column",
@@ -549,21 +549,21 @@ def _referencing_column(table: Table, name: str) -> Column:
     return column
 
 
-def _target(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, extras: Extras) -> Table:
+def _target(ddl: Ddl, table: Table, definition: ForeignKeyDefinition, extras: Extras) -> Table:
     schema = schema_of(ddl, table)
-    named = wanted.target.get("schemaname")
-    if wanted.target["relname"] == table.name and named in (None, schema.name):
-        own = ddl.catalog.relation(named, table.name, ddl.search_path)
-        if own is None or own.id == table.id:
+    schema_name = definition.target.get("schemaname")
+    if definition.target["relname"] == table.name and schema_name in (None, schema.name):
+        resolved = ddl.catalog.relation(schema_name, table.name, ddl.search_path)
+        if resolved is None or resolved.id == table.id:
             return table
-    found = find_existing(ddl, wanted.target)
+    found = find_existing(ddl, definition.target)
     if not isinstance(found, Table):
         raise QueryError(f'referenced relation "{found.name}" is not a table', "42809")
     return extras.targets.get(found.id, found)
 
 
-def _target_columns(ddl: Ddl, target: Table, wanted: ForeignKeyDefinition) -> list[Column]:
-    if not wanted.target_columns:
+def _target_columns(ddl: Ddl, target: Table, definition: ForeignKeyDefinition) -> list[Column]:
+    if not definition.target_columns:
         key = primary_key(target)
         if key is None or not is_valid(ddl.catalog, target, key):
             raise QueryError(f'there is no primary key for referenced table "{target.name}"', "42704")
@@ -571,7 +571,7 @@ def _target_columns(ddl: Ddl, target: Table, wanted: ForeignKeyDefinition) -> li
             raise QueryError(f'cannot use a deferrable primary key for referenced table "{target.name}"', "55000")
         by_id = {c.id: c for c in target.columns}
         return [by_id[part.column_id] for part in key.columns]
-    columns = [_referencing_column(target, name) for name in wanted.target_columns]
+    columns = [_referencing_column(target, name) for name in definition.target_columns]
     ids = sorted(c.id for c in columns)
     for index in target.indexes:
         plain = all(part.column_id and part.expression is None for part in index.columns)

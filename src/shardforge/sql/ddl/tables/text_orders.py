@@ -21,7 +21,7 @@ from shardforge.sql.catalog.collations import column_order, is_nondeterministic,
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.indexes import Index, IndexColumn
-from shardforge.sql.catalog.keyspace import equal_places, has_older_row_keys, is_misplaced
+from shardforge.sql.catalog.keyspace import equality_positions, has_older_row_keys, is_misplaced
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import Partitioning
 from shardforge.sql.catalog.regions import has_regions
@@ -32,7 +32,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.functions.inverted import answers_only_equality
 from shardforge.sql.stored import staleness
 from shardforge.sql.stored.definitions import collation_below
-from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
+from shardforge.sql.types.collation.orders import is_icu_order, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
 
 
@@ -74,7 +74,7 @@ def new_semantics(ddl: Ddl, table: Table, part: Index | Column | Table) -> Seman
     return staleness.record_for(ddl.catalog, table, staleness.expressions_of(part))
 
 
-def with_new_records(ddl: Ddl, table: Table, partitioning: Partitioning) -> Partitioning:
+def with_current_key_metadata(ddl: Ddl, table: Table, partitioning: Partitioning) -> Partitioning:
     """Mark a partition key with the current key encoding and the current semantics of its expressions."""
     revision = new_key_revision(ddl)
     columns = tuple(replace(one, key_revision=revision) if one.has_older_keys else one for one in partitioning.columns)
@@ -85,8 +85,8 @@ def with_new_records(ddl: Ddl, table: Table, partitioning: Partitioning) -> Part
 def with_order(ddl: Ddl, table: Table, part: IndexColumn, method: str = "btree") -> IndexColumn:
     """Return an index column with the collation order and key encoding that new entries use."""
     collation, part = part.collation or collation_below(table, part), with_key_revision(ddl, part)
-    is_loose = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
-    if is_loose:
+    needs_sort_keys = method in ("btree", "hash") and part.expression is None and is_nondeterministic(collation)
+    if needs_sort_keys:
         sort_keys, digest = without_digest(recorded(order_of(collation)))
         return replace(part, sort_keys=sort_keys, order="", digest=digest)
     order, digest = without_digest(recorded(_order_of_part(ddl, table, part) if method in ("btree", "brin") else ""))
@@ -122,7 +122,7 @@ def _has_loose_field(ddl: Ddl, types: Iterable[int]) -> bool:
     return any(is_nondeterministic(field.collation) or _has_loose_field(ddl, (field.type_oid,)) for field in fields)
 
 
-def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
+def expression_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
     """The ICU orders that an index's expressions and predicate use on this node, in their recorded form."""
     found: set[str] = set()
     for text in expressions_of(index):
@@ -131,34 +131,34 @@ def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
                 found.update(names_in(node.fields))
             if isinstance(node, tree.CollationKey | tree.CollatedCall | tree.MinMax):
                 found.update(names_in(node.order))
-    return tuple(sorted(map(recorded, filter(is_of_icu, found))))
+    return tuple(sorted(map(recorded, filter(is_icu_order, found))))
 
 
 def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     """Return an index with the fields that describe its entries set as for a fresh build on this node."""
     if not index.name:
         return with_new_row_keys(ddl, table, index)
-    grouped = _place_to_group(ddl, table, index)
+    grouped = _grouping_position(ddl, table, index)
     parts = (with_order(ddl, table, part, index.method) for part in index.columns)
     columns = tuple(
-        replace(part, grouped=place == grouped, sorted_terms=_wants_sorted_terms(ddl, index, part))
-        for place, part in enumerate(parts)
+        replace(part, grouped=position == grouped, sorted_terms=_wants_sorted_terms(ddl, index, part))
+        for position, part in enumerate(parts)
     )
-    made = with_placement(
+    fresh = with_placement(
         table, replace(index, columns=columns, computed_by=None, semantics=new_semantics(ddl, table, index))
     )
-    orders = computing_orders(ddl, table, made)
-    return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
+    orders = expression_orders(ddl, table, fresh)
+    return replace(fresh, computed_by=orders) if orders or has_unchecked_expressions(table, fresh) else fresh
 
 
-def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
+def _grouping_position(ddl: Ddl, table: Table, index: Index) -> int | None:
     """The position of the first network or range column of a GiST, SP-GiST or BRIN index. Entries are grouped by it."""
     if index.method not in ("gist", "spgist", "brin"):
         return None
-    guarded = equal_places(index)  # an exclusion constraint's guard keys must not depend on the index layout
-    for place, part in enumerate(index.columns):
-        if has_regions(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
-            return place
+    guarded = equality_positions(index)  # an exclusion constraint's guard keys must not depend on the index layout
+    for position, part in enumerate(index.columns):
+        if has_regions(part.type_oid) and position not in guarded and part.column_id not in table.sharding.shard_key:
+            return position
     return None
 
 

@@ -43,8 +43,8 @@ async def truncate(ddl: Ddl, node: Node) -> str:
             raise QueryError("cannot truncate only a partitioned table", "42809", hint=hint)
         tables[found.id] = await ddl.lock_exclusively(found)
         if item["RangeVar"].get("inh"):
-            await _partitions(ddl, tables, found)
-    await _referencing(ddl, tables, cascade=node.get("behavior") == "DROP_CASCADE")
+            await _add_descendants(ddl, tables, found)
+    await _add_referencing_tables(ddl, tables, cascade=node.get("behavior") == "DROP_CASCADE")
     for table in tables.values():
         await refuse_in_use(ddl, table, "TRUNCATE")
     firing = _triggers(ddl, tables.values())
@@ -53,7 +53,7 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         for triggers in firing:
             await triggers.begin(TRUNCATE, run)
     for table in tables.values():
-        if not await is_as_truncated(ddl, table):
+        if not await is_truncate_no_op(ddl, table):
             await empty(ddl, table)
     if node.get("restart_seqs"):
         ddl.restarts_identity = True
@@ -68,12 +68,12 @@ async def truncate(ddl: Ddl, node: Node) -> str:
     return "TRUNCATE TABLE"
 
 
-async def _partitions(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
+async def _add_descendants(ddl: Ddl, tables: dict[int, Table], table: Table) -> None:
     """Lock and add a table's partitions or inheritance descendants, recursively."""
     for partition in (*partitions_of(ddl.catalog, table), *children_of(ddl.catalog, table)):
         if partition.id not in tables and not is_private(ddl.catalog, partition, ddl.search_path):
             tables[partition.id] = await ddl.lock_exclusively(partition)
-            await _partitions(ddl, tables, partition)
+            await _add_descendants(ddl, tables, partition)
 
 
 def _triggers(ddl: Ddl, tables: Iterable[Table]) -> list[Triggers]:
@@ -82,14 +82,14 @@ def _triggers(ddl: Ddl, tables: Iterable[Table]) -> list[Triggers]:
     return [triggers for triggers in found if triggers is not None]
 
 
-async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> None:
+async def _add_referencing_tables(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> None:
     """Add the tables that reference these, with CASCADE. Without it, raise 0A000 if there are any."""
-    waiting = list(tables.values())
-    while waiting:
-        target = waiting.pop(0)
+    queue = list(tables.values())
+    while queue:
+        target = queue.pop(0)
         # A foreign key to a partitioned ancestor also references the table.
-        above = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]
-        for oid in dict.fromkeys(oid for table in above if table is not None for oid in table.referenced_by):
+        ancestors = [ddl.catalog.table_by_id(oid) for oid in lineage(ddl, target)]
+        for oid in dict.fromkeys(oid for table in ancestors if table is not None for oid in table.referenced_by):
             other = ddl.catalog.table_by_id(oid)
             if other is None or oid in tables:
                 continue
@@ -103,12 +103,12 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
             ddl.notice(f'truncate cascades to table "{visible_name(ddl, other)}"')
             found: dict[int, Table] = {oid: await ddl.lock_exclusively(other)}
             if other.partitioning is not None:  # inheritance children do not inherit foreign keys
-                await _partitions(ddl, found, other)
-            waiting += [table for oid, table in found.items() if oid not in tables]
+                await _add_descendants(ddl, found, other)
+            queue += [table for oid, table in found.items() if oid not in tables]
             tables |= found
 
 
-async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
+async def is_truncate_no_op(ddl: Ddl, table: Table) -> bool:
     """Whether truncating a table would be a no-op. The transaction must have locked it exclusively."""
     spaces, coordinator = [IndexSpace(table, index) for index in table.indexes], ddl.store.coordinator
     if any(space.place() is not None for space in spaces):

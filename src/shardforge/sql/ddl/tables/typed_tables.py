@@ -17,7 +17,7 @@ from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
 from shardforge.sql.ddl.types import require_storable, require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
 
-_OF_THE_TYPE: Final = {
+_FORBIDDEN_COMMANDS: Final = {
     "AT_AddColumn": "add column to",
     "AT_DropColumn": "drop column from",
     "AT_AlterColumnType": "alter column type of",
@@ -39,8 +39,8 @@ async def table_type(ddl: Ddl, node: Node) -> CompositeType:
 def check_commands(table: Table, commands: Iterable[Node]) -> None:
     """Raises: 42809 for a command of ALTER TABLE that would make a typed table differ from its type."""
     for command in commands if table.of_type else ():
-        if command["subtype"] in _OF_THE_TYPE:
-            raise QueryError(f"cannot {_OF_THE_TYPE[command['subtype']]} typed table", "42809")
+        if command["subtype"] in _FORBIDDEN_COMMANDS:
+            raise QueryError(f"cannot {_FORBIDDEN_COMMANDS[command['subtype']]} typed table", "42809")
 
 
 def tables_to_alter(ddl: Ddl, found: CompositeType, *, cascade: bool) -> list[Table]:

@@ -44,10 +44,10 @@ from shardforge.sql.types.values import Record
 class _Attributes:
     """Maps values and expressions of a type from its old attributes to its new ones."""
 
-    def __init__(self, found: RowType, columns: tuple[Column, ...]) -> None:
-        self._oid = found.type_oid
-        self._before = fields_of(found)
-        before = {column.id: place for place, column in enumerate(self._before)}
+    def __init__(self, row_type: RowType, columns: tuple[Column, ...]) -> None:
+        self._oid = row_type.type_oid
+        self._before = fields_of(row_type)
+        before = {column.id: position for position, column in enumerate(self._before)}
         self._sources = [before.get(column.id) for column in columns]
         """For each new attribute, its position in an old value, or None if it was added."""
         self._types = tuple(column.type_oid for column in columns)
@@ -81,62 +81,62 @@ class _Attributes:
         return None
 
 
-def _using(ddl: Ddl, found: RowType) -> set[int]:
-    return {found.type_oid} | composites_over(ddl, {found.type_oid})
+def _containing_types(ddl: Ddl, row_type: RowType) -> set[int]:
+    return {row_type.type_oid} | composites_over(ddl, {row_type.type_oid})
 
 
-def _word(found: RowType) -> str:
-    return "type" if isinstance(found, CompositeType) else "table"
+def _kind_name(row_type: RowType) -> str:
+    return "type" if isinstance(row_type, CompositeType) else "table"
 
 
-def _columns(table: Table, using: set[int]) -> list[Column]:
-    return [column for column in table.columns if not column.dropped and column.type_oid & ~1 in using]
+def _columns(table: Table, type_oids: set[int]) -> list[Column]:
+    return [column for column in table.columns if not column.dropped and column.type_oid & ~1 in type_oids]
 
 
-def refuse_stored(ddl: Ddl, found: RowType) -> None:
+def refuse_stored(ddl: Ddl, row_type: RowType) -> None:
     """Raise 0A000 if any table stores values of the type."""
-    using = _using(ddl, found)
-    what = "it" if isinstance(found, CompositeType) else "its row type"
-    for table in ReverseIndex(ddl.catalog).tables(using):
-        used = [f"{table.name}.{column.name}" for column in _columns(table, using)]
-        used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, using)]
+    type_oids = _containing_types(ddl, row_type)
+    what = "it" if isinstance(row_type, CompositeType) else "its row type"
+    for table in ReverseIndex(ddl.catalog).tables(type_oids):
+        used = [f"{table.name}.{column.name}" for column in _columns(table, type_oids)]
+        used += [f"{index.name}.row" for index in table.indexes if _has_key_of(index, type_oids)]
         if used:
-            message = f'cannot alter {_word(found)} "{found.name}" because column "{used[0]}" uses {what}'
+            message = f'cannot alter {_kind_name(row_type)} "{row_type.name}" because column "{used[0]}" uses {what}'
             raise QueryError(message, "0A000")
 
 
-def _has_key_of(index: Index, using: set[int]) -> bool:
-    return any(part.type_oid & ~1 in using for part in index.columns)
+def _has_key_of(index: Index, type_oids: set[int]) -> bool:
+    return any(part.type_oid & ~1 in type_oids for part in index.columns)
 
 
-def check_not_member(ddl: Ddl, found: RowType, columns: Sequence[Column]) -> None:
+def check_not_member(ddl: Ddl, row_type: RowType, columns: Sequence[Column]) -> None:
     """Raises: 42P16 when a row type with these fields would contain itself."""
     rows = {column.type_oid & ~1 for column in columns if column.type_oid in RECORD_OIDS}
-    if rows and not rows.isdisjoint(_using(ddl, found)):
-        raise QueryError(f"composite type {found.name} cannot be made a member of itself", "42P16")
+    if rows and not rows.isdisjoint(_containing_types(ddl, row_type)):
+        raise QueryError(f"composite type {row_type.name} cannot be made a member of itself", "42P16")
 
 
 @asynccontextmanager
-async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -> AsyncIterator[None]:
+async def values_follow(ddl: Ddl, row_type: RowType, columns: tuple[Column, ...]) -> AsyncIterator[None]:
     """Wrap a change to the fields of a locked type, table or view, and convert its stored values afterwards.
 
     A field with a new id is NULL in existing values.
     """
-    using = _using(ddl, found)
-    types = types_of if isinstance(found, CompositeType) else row_types_of
-    mentions = ReverseIndex(ddl.catalog)
-    named = mentions.relations(*using) if isinstance(found, CompositeType) else mentions.users(using)
+    type_oids = _containing_types(ddl, row_type)
+    types = types_of if isinstance(row_type, CompositeType) else row_types_of
+    dependents = ReverseIndex(ddl.catalog)
+    named = dependents.relations(*type_oids) if isinstance(row_type, CompositeType) else dependents.users(type_oids)
     candidates = [table for table in named if isinstance(table, Table)]
-    users = [table for table in candidates if table.id != found.id and types(table) & using]
-    attributes = _Attributes(found, columns)
+    users = [table for table in candidates if table.id != row_type.id and types(table) & type_oids]
+    attributes = _Attributes(row_type, columns)
     tables = [await ddl.lock_exclusively(table) for table in sorted(users, key=lambda table: table.id)]
-    for what in _unchangeable(ddl, found, using, tables):
+    for what in _unrewritable_users(ddl, row_type, type_oids, tables):
         hint = "Drop it and create it again afterwards."
-        raise unsupported(f'altering {_word(found)} "{found.name}" while {what} may reference it', hint=hint)
+        raise unsupported(f'altering {_kind_name(row_type)} "{row_type.name}" while {what} may reference it', hint=hint)
     changed = [_with_expressions(ddl, table, table, attributes) for table in tables]
     routines = [
         await _with_defaults(ddl, routine, attributes)
-        for routine in mentions.signatures(*using)
+        for routine in dependents.signatures(*type_oids)
         if any(map(_may_have_rows, expressions_of(routine)))
     ]
     yield
@@ -144,10 +144,10 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
         for routine in routines:
             await ddl.revise(routine)
         for old, new in zip(tables, changed, strict=True):
-            values = {column.id: _value(ddl, old, column, attributes) for column in _columns(old, using)}
+            values = {column.id: _value(ddl, old, column, attributes) for column in _columns(old, type_oids)}
             if values:
-                require_storable(ddl, found.type_oid)
-            if (values or any(_has_key_of(index, using) for index in old.indexes)) and old.partitioning is None:
+                require_storable(ddl, row_type.type_oid)
+            if (values or any(_has_key_of(index, type_oids) for index in old.indexes)) and old.partitioning is None:
                 await rewrite_columns(ddl, old, new, values)
             elif new != old:
                 await ddl.put(replace(new, version=old.version + 1))
@@ -155,10 +155,10 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
 
 def _value(ddl: Ddl, table: Table, column: Column, attributes: _Attributes) -> Evaluate:
     """Return a function that converts a column's value to the new attributes and rechecks its domain."""
-    place = stored_positions(table)[column.id]
+    position = stored_positions(table)[column.id]
 
     def changed(row: Row) -> Any:
-        return changed_records(row[place], column.type_oid, attributes.record)
+        return changed_records(row[position], column.type_oid, attributes.record)
 
     if not column.domain:
         return changed
@@ -167,7 +167,7 @@ def _value(ddl: Ddl, table: Table, column: Column, attributes: _Attributes) -> E
 
     def in_domain(row: Row) -> Any:
         with ddl.ctx.as_owner(table):
-            return checked((*row[:place], changed(row), *row[place + 1 :]))
+            return checked((*row[:position], changed(row), *row[position + 1 :]))
 
     return in_domain
 
@@ -204,30 +204,30 @@ async def _with_defaults(ddl: Ddl, routine: Routine, attributes: _Attributes) ->
     return replace(routine, parameters=tuple(parameters))
 
 
-def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]) -> Iterator[str]:
+def _unrewritable_users(ddl: Ddl, row_type: RowType, type_oids: set[int], tables: list[Table]) -> Iterator[str]:
     """Describe the stored definitions that may build or read values of these types but cannot be rewritten."""
-    columns = {(table.id, column.id) for table in tables for column in _columns(table, using)}
+    columns = {(table.id, column.id) for table in tables for column in _columns(table, type_oids)}
 
     def uses(query: View | Rule) -> bool:
-        is_named = not using.isdisjoint(query.depends_on_types) or not columns.isdisjoint(query.depends_on_columns)
+        is_named = not type_oids.isdisjoint(query.depends_on_types) or not columns.isdisjoint(query.depends_on_columns)
         return is_named and query.bindings is None
 
     def names(text: str | None) -> bool:
         return text is not None and (
-            (not has_bindings(text) and "ROW(" in text) or not using.isdisjoint(types_named(text))
+            (not has_bindings(text) and "ROW(" in text) or not type_oids.isdisjoint(types_named(text))
         )
 
-    mentions, named = ReverseIndex(ddl.catalog), [*using, *(table.id for table in tables)]
-    if isinstance(found, CompositeType):  # queries stored by 0.5.0 do not record the attributes they read
-        yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
-        yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))
-        yield from (f'policy "{policy.name}"' for _, policy, query in mentions.policies(*named) if uses(query))
+    dependents, named = ReverseIndex(ddl.catalog), [*type_oids, *(table.id for table in tables)]
+    if isinstance(row_type, CompositeType):  # queries stored by 0.5.0 do not record the attributes they read
+        yield from (f'view "{relation.name}"' for relation, query in dependents.queries(*named) if uses(query))
+        yield from (f'rule "{rule.name}"' for _, rule in dependents.rules(*named) if uses(rule))
+        yield from (f'policy "{policy.name}"' for _, policy, query in dependents.policies(*named) if uses(query))
     for table in tables:
         yield from (f'trigger "{trigger.name}"' for trigger in table.triggers if names(trigger.condition))
-    for counted in statistics_of(ddl.catalog, [table.id for table in tables]):
-        if any(map(names, counted.expressions)):
-            yield f'statistics object "{counted.name}"'
-    for domain in mentions.domains(*using):
+    for statistics in statistics_of(ddl.catalog, [table.id for table in tables]):
+        if any(map(names, statistics.expressions)):
+            yield f'statistics object "{statistics.name}"'
+    for domain in dependents.domains(*type_oids):
         texts = (domain.default, *(check.expression for check in domain.checks))
-        if types_of_domain(domain) & using and any(map(names, texts)):
+        if types_of_domain(domain) & type_oids and any(map(names, texts)):
             yield f'domain "{domain.name}"'

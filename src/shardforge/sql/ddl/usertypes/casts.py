@@ -12,7 +12,7 @@ from typing import Final
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.bind.typenames import domain_base_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Routine, UserType
 from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
@@ -43,15 +43,15 @@ def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
 async def create_cast(ddl: Ddl, node: Node) -> str:
     """CREATE CAST. Raises: 42704, 42710, 42P17, 42501, 42883, 0A000."""
     source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
-    shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
+    description = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
     _check_owner(ddl, source, target)
     require_usage(ddl, source)
     require_usage(ddl, target)
     if source in DOMAIN_OIDS or target in DOMAIN_OIDS:
         end = "source" if source in DOMAIN_OIDS else "target"
         ddl.ctx.notice("WARNING", "42809", f"cast will be ignored because the {end} data type is a domain")
-    if (source, target) in ddl.catalog.routines.casts or _is_fixed(source, target):
-        raise QueryError(f"cast from type {shown} already exists", "42710")
+    if (source, target) in ddl.catalog.routines.casts or _is_builtin_cast(source, target):
+        raise QueryError(f"cast from type {description} already exists", "42710")
     if "func" in node:
         routine, method = _function(ddl, node["func"], source, target), "f"
     else:
@@ -60,16 +60,16 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
         raise QueryError("source data type and target data type are the same", "42P17")
     if method == "f" and target == oids.JSON and _is_cast_by_to_json(source):
         hint = "PostgreSQL's JSON functions would use this cast. Cast to jsonb instead, or call the function."
-        raise unsupported(f"a cast from type {shown} by a function", hint=hint)
+        raise unsupported(f"a cast from type {description} by a function", hint=hint)
     if method == "b":
-        _check_same_form(ddl, source, target)
-    made = Cast(await ddl.new_oid(), source, target, _CONTEXTS[node["context"]], method)
+        _check_binary_compatible(ddl, source, target)
+    cast = Cast(await ddl.new_oid(), source, target, _CONTEXTS[node["context"]], method)
     with ddl.permitted():
-        await ddl.revise(routine, casts=(*routine.casts, made))
+        await ddl.revise(routine, casts=(*routine.casts, cast))
     return "CREATE CAST"
 
 
-def _is_fixed(source: int, target: int) -> bool:
+def _is_builtin_cast(source: int, target: int) -> bool:
     """Whether a built-in cast prevents a user-defined one. Casts added after PostgreSQL 15 can be overridden."""
     row = pgdata.casts().get((source, target))
     return row is not None and not pgdata.is_newer(row.oid)
@@ -89,35 +89,35 @@ def _check_owner(ddl: Ddl, source: int, target: int) -> None:
         raise QueryError(f"must be owner of type {names}", "42501")
 
 
-def _check_same_form(ddl: Ddl, source: int, target: int) -> None:
+def _check_binary_compatible(ddl: Ddl, source: int, target: int) -> None:
     if ddl.ctx.access is not None:
         raise QueryError("must be superuser to create a cast WITHOUT FUNCTION", "42501")
     if not kind_of(source) or kind_of(source) != kind_of(target) or kind_of(source) == "enum":
         raise QueryError("source and target data types are not physically compatible", "42P17")
 
 
-def _below(ddl: Ddl, oid: int) -> int:
-    return type_below_domain(ddl.catalog, oid, "", array=False).oid if oid in DOMAIN_OIDS else oid
+def _base_type(ddl: Ddl, oid: int) -> int:
+    return domain_base_type(ddl.catalog, oid, "", array=False).oid if oid in DOMAIN_OIDS else oid
 
 
 def _function(ddl: Ddl, node: Node, source: int, target: int) -> Routine:
     types = tuple(type_name(ddl, item["TypeName"]).oid for item in node.get("objargs", []))
     schema, name = split_name(ddl, strings(node["objname"]))
-    shipped = pgdata.procs_named(name)
+    builtin_procs = pgdata.procs_named(name)
     if schema in (None, "pg_catalog") and not any(candidates(ddl, schema, name)):
-        shipped += pgdata.newer_procs_named(name)
-    own = next((row for row in shipped if row.proargtypes == types), None)
-    routine = find_routine(ddl, node, "OBJECT_FUNCTION") if own is None else carrier(ddl, own.oid)
+        builtin_procs += pgdata.newer_procs_named(name)
+    builtin = next((row for row in builtin_procs if row.proargtypes == types), None)
+    routine = find_routine(ddl, node, "OBJECT_FUNCTION") if builtin is None else carrier(ddl, builtin.oid)
     assert routine is not None, "a missing function is an error"
     row = row_of(routine)
     if not 1 <= len(row.proargtypes) <= 3:
         raise QueryError("cast function must take one to three arguments", "42P17")
-    if row.proargtypes[0] != _below(ddl, source):
-        words = "argument of cast function must match or be binary-coercible from source data type"
-        raise QueryError(words, "42P17")
-    if row.prorettype != _below(ddl, target):
-        words = "return data type of cast function must match or be binary-coercible to target data type"
-        raise QueryError(words, "42P17")
+    if row.proargtypes[0] != _base_type(ddl, source):
+        message = "argument of cast function must match or be binary-coercible from source data type"
+        raise QueryError(message, "42P17")
+    if row.prorettype != _base_type(ddl, target):
+        message = "return data type of cast function must match or be binary-coercible to target data type"
+        raise QueryError(message, "42P17")
     return routine
 
 
@@ -125,7 +125,7 @@ def altered_cast(ddl: Ddl, node: Node) -> Cast | None:
     """Look up a user-defined cast and check ownership. Returns None for a built-in cast. Raises: 42704, 42501."""
     source, target = _types(ddl, *node["List"]["items"])
     found = ddl.catalog.routines.casts.get((source, target))
-    if found is None and not _is_fixed(source, target):
+    if found is None and not _is_builtin_cast(source, target):
         message = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)} does not exist"
         raise QueryError(message, "42704")
     _check_owner(ddl, source, target)
@@ -139,27 +139,27 @@ async def drop_cast(ddl: Ddl, node: Node) -> str:
     found = ddl.catalog.routines.casts.get((source, target))
     if found is None:
         text = f"cast from type {shown_type(ddl, source)} to type {shown_type(ddl, target)}"
-        if _is_fixed(source, target):
+        if _is_builtin_cast(source, target):
             raise QueryError(f"cannot drop {text} because it is required by the database system", "2BP01")
         ddl.skip_missing(f"{text} does not exist", "42704", missing_ok=bool(node.get("missing_ok")))
         return "DROP CAST"
     _check_owner(ddl, source, target)
     check_droppable(ddl, [found[1]])
-    await _without(ddl, found[0].routine, {found[1].oid})
+    await _remove_casts(ddl, found[0].routine, {found[1].oid})
     return "DROP CAST"
 
 
 async def drop_casts_of(ddl: Ddl, types: list[UserType]) -> None:
     """Remove the casts from and to types that are being dropped."""
-    gone = {found.id for found in types}
+    dropped = {found.id for found in types}
     for known, cast in list(ddl.catalog.routines.casts.values()):
-        if {base_of(cast.source), base_of(cast.target)} & gone:
-            left = ddl.catalog.routines.stored(known.routine.id)
-            if left is not None:
-                await _without(ddl, left, {cast.oid})
+        if {base_of(cast.source), base_of(cast.target)} & dropped:
+            routine = ddl.catalog.routines.stored(known.routine.id)
+            if routine is not None:
+                await _remove_casts(ddl, routine, {cast.oid})
 
 
-async def _without(ddl: Ddl, routine: Routine, oids: set[int]) -> None:
+async def _remove_casts(ddl: Ddl, routine: Routine, oids: set[int]) -> None:
     casts = tuple(cast for cast in routine.casts if cast.oid not in oids)
     with ddl.permitted():
         await ddl.revise(routine, casts=casts)

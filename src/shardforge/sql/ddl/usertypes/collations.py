@@ -31,27 +31,27 @@ _OPTIONS: Final = frozenset(
 async def create_collation(ddl: Ddl, node: Node) -> str:
     """CREATE COLLATION."""
     schema, name = creation_place(ddl, strings(node["defnames"]))
-    if (known := ddl.catalog.objects.named(Collation, schema.id, name)) is not None:
+    if (existing := ddl.catalog.objects.named(Collation, schema.id, name)) is not None:
         message = f'collation "{name}" already exists'
         if not node.get("if_not_exists"):
             raise QueryError(message, "42710")
-        check_reusable(ddl, known)
+        check_reusable(ddl, existing)
         ddl.notice(f"{message}, skipping", "42710")
         return "CREATE COLLATION"
-    given = _options(node)
-    if "from" in given:
-        if len(given) > 1:
+    options = _options(node)
+    if "from" in options:
+        if len(options) > 1:
             raise QueryError(
                 "conflicting or redundant options",
                 "42601",
                 detail="FROM cannot be specified together with any other options.",
             )
-        copied = object_named(ddl.catalog, Collation, strings(given["from"]["List"]["items"]), ddl.search_path)
+        copied = object_named(ddl.catalog, Collation, strings(options["from"]["List"]["items"]), ddl.search_path)
         if copied.provider == "d":
             raise QueryError('collation "default" cannot be copied', "42P17")
         made = replace(copied, comment=None, version=1)
     else:
-        made = _described({name: option_text(value) for name, value in given.items()})
+        made = _from_options({name: option_text(value) for name, value in options.items()})
     version = _version(made)
     made = replace(made, library=made.library or version)
     if made.provider == "c":
@@ -66,41 +66,41 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
 
 
 def _options(node: Node) -> dict[str, Node]:
-    given: dict[str, Node] = {}
+    options: dict[str, Node] = {}
     for item in node["definition"]:
         option = item["DefElem"]
         name = option["defname"]
         if name not in _OPTIONS:
             raise QueryError(f'collation attribute "{name}" not recognized', "42601", position=position_of(option))
-        if name in given:
+        if name in options:
             raise QueryError("conflicting or redundant options", "42601", position=position_of(option))
-        given[name] = option.get("arg", {"String": {"sval": "true"}})
-    return given
+        options[name] = option.get("arg", {"String": {"sval": "true"}})
+    return options
 
 
-def _described(given: dict[str, str]) -> Collation:
+def _from_options(options: dict[str, str]) -> Collation:
     """Build a collation from its options. Raises: 42601, 42P17, 0A000, 22023."""
-    if "locale" in given and not given.keys().isdisjoint(("lc_collate", "lc_ctype")):
+    if "locale" in options and not options.keys().isdisjoint(("lc_collate", "lc_ctype")):
         detail = "LOCALE cannot be specified together with LC_COLLATE or LC_CTYPE."
         raise QueryError("conflicting or redundant options", "42601", detail=detail)
-    provider = given.get("provider", "libc").lower()
+    provider = options.get("provider", "libc").lower()
     if provider not in PROVIDERS:
-        raise QueryError(f"unrecognized collation provider: {given['provider']}", "42P17")
-    deterministic = given.get("deterministic", "true").lower()
+        raise QueryError(f"unrecognized collation provider: {options['provider']}", "42P17")
+    deterministic = options.get("deterministic", "true").lower()
     if deterministic not in ("true", "on", "false", "off"):
         raise QueryError("deterministic requires a Boolean value", "42601")
     is_nondeterministic = deterministic in ("false", "off")
-    if provider != "libc" and "locale" not in given:
+    if provider != "libc" and "locale" not in options:
         raise QueryError('parameter "locale" must be specified', "42P17")
     if provider == "icu":
         return Collation(
-            0, "", 0, "i", given["locale"], deterministic=not is_nondeterministic, library=given.get("version")
+            0, "", 0, "i", options["locale"], deterministic=not is_nondeterministic, library=options.get("version")
         )
     if is_nondeterministic:
         raise QueryError("nondeterministic collations not supported with this provider", "0A000")
     if provider == "builtin":
-        return Collation(0, "", 0, "b", builtin_locale(given["locale"]), encoding=UTF8)
-    locales = [given.get(name) or given.get("locale") for name in ("lc_collate", "lc_ctype")]
+        return Collation(0, "", 0, "b", builtin_locale(options["locale"]), encoding=UTF8)
+    locales = [options.get(name) or options.get("locale") for name in ("lc_collate", "lc_ctype")]
     for name, locale in zip(("lc_collate", "lc_ctype"), locales, strict=True):
         if locale is None:
             raise QueryError(f'parameter "{name}" must be specified', "42P17")
@@ -126,10 +126,10 @@ async def refresh_version(ddl: Ddl, node: Node) -> str:
         ddl.notice("version has not changed")  # a built-in collation always reports the node's library version
         return "ALTER COLLATION"
     found = await altered_object(ddl, names, Collation)
-    now = _version(found)
-    if now == found.library:
+    current = _version(found)
+    if current == found.library:
         ddl.notice("version has not changed")
     else:
-        ddl.notice(f"changing version from {found.library or 'NULL'} to {now}")
-        await ddl.revise(found, library=now)
+        ddl.notice(f"changing version from {found.library or 'NULL'} to {current}")
+        await ddl.revise(found, library=current)
     return "ALTER COLLATION"

@@ -85,16 +85,16 @@ def require_type(ddl: Ddl, names: Sequence[str]) -> None:
         raise _missing(names)
 
 
-def own_type_named(ddl: Ddl, names: Sequence[str]) -> UserType:
+def user_type_named(ddl: Ddl, names: Sequence[str]) -> UserType:
     """Resolve a user-defined type. Raises: 42704; 0A000 for a built-in type or a relation's row type."""
     require_type(ddl, names)
     found = ddl.catalog.type_by_id(type_oid(ddl, names))
     if found is None:
         raise unsupported("GRANT on a built-in type or a row type")
-    return _changeable(found)
+    return _require_changeable(found)
 
 
-def _changeable(found: UserType) -> UserType:
+def _require_changeable(found: UserType) -> UserType:
     """Raises: 42501 for a domain of information_schema."""
     if found in INFORMATION_DOMAINS:
         raise QueryError(f'permission denied: "{found.name}" is a system type', "42501")
@@ -122,12 +122,12 @@ async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
             "42809",
             hint=f"You can alter type {shown_type(ddl, found.id)}, which will alter the array type as well.",
         )
-    known: Any = _changeable(found)
+    known: Any = _require_changeable(found)
     locked: Kind = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
     return locked
 
 
-def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> UserType | None:
+def find_type_to_drop(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> UserType | None:
     """Resolve the target of DROP TYPE or DROP DOMAIN. With `missing_ok`, a missing one yields a notice and None.
 
     Raises: 42704, 42809, 2BP01.
@@ -162,7 +162,7 @@ def dropped_type(ddl: Ddl, node: Node, *, domain: bool, missing_ok: bool) -> Use
             "2BP01",
             hint=f"You can drop {owner} instead.",
         )
-    return _changeable(found)
+    return _require_changeable(found)
 
 
 # ---- changing a type -----------------------------------------------------------------------------
@@ -206,7 +206,7 @@ async def move_type[Kind: (Enum, Domain, RangeType, CompositeType)](
     await ddl.revise(found, schema_id=schema.id)
 
 
-async def own_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+async def set_type_owner[Kind: (Enum, Domain, RangeType, CompositeType)](
     ddl: Ddl, names: Sequence[str], owner: int, kind: type[Kind] | None = None
 ) -> None:
     """ALTER TYPE or DOMAIN ... OWNER TO."""

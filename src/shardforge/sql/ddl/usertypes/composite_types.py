@@ -18,7 +18,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import Dependents
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import ReverseIndex
-from shardforge.sql.ddl.drop.statements import drop_users
+from shardforge.sql.ddl.drop.statements import drop_dependents
 from shardforge.sql.ddl.names import checked_name, missing, range_var
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.typed_tables import tables_to_alter
@@ -28,8 +28,8 @@ from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, ty
 from shardforge.sql.types.registry import type_by_oid
 
 
-def _names(place: Node) -> list[str]:
-    return [place[part] for part in ("catalogname", "schemaname", "relname") if part in place]
+def _names(relation: Node) -> list[str]:
+    return [relation[part] for part in ("catalogname", "schemaname", "relname") if part in relation]
 
 
 async def create_composite(ddl: Ddl, node: Node) -> str:
@@ -38,10 +38,10 @@ async def create_composite(ddl: Ddl, node: Node) -> str:
     name = checked_name(name)
     columns: tuple[Column, ...] = ()
     for item in node.get("coldeflist", []):
-        wanted = item["ColumnDef"]
-        if any(column.name == wanted["colname"] for column in columns):
-            raise QueryError(f'column "{wanted["colname"]}" specified more than once', "42701")
-        columns += (_attribute(ddl, wanted, len(columns) + 1),)
+        column_def = item["ColumnDef"]
+        if any(column.name == column_def["colname"] for column in columns):
+            raise QueryError(f'column "{column_def["colname"]}" specified more than once', "42701")
+        columns += (_attribute(ddl, column_def, len(columns) + 1),)
     oid = COMPOSITE_OIDS.start + 2 * await ddl.new_oid()
     await ddl.put(CompositeType(oid, name, schema.id, columns, ddl.owner))
     return "CREATE TYPE"
@@ -59,15 +59,15 @@ def _attribute(ddl: Ddl, wanted: Node, number: int) -> Column:
 
 async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node], Awaitable[str]]) -> str:
     """ALTER TYPE ... ADD, DROP and ALTER ATTRIBUTE. `alter_table` makes the same changes to a typed table."""
-    found = await _altered(ddl, node["relation"])
+    found = await _lock_composite(ddl, node["relation"])
     columns = found.columns
     for item in node["cmds"]:
         command = item["AlterTableCmd"]
         kind = command["subtype"]
         if kind == "AT_AddColumn":
-            wanted = command["def"]["ColumnDef"]
-            _ensure_new(found, columns, wanted["colname"])
-            columns += (_attribute(ddl, wanted, _free_number(ddl, found, columns)),)
+            column_def = command["def"]["ColumnDef"]
+            _ensure_new(found, columns, column_def["colname"])
+            columns += (_attribute(ddl, column_def, _free_number(ddl, found, columns)),)
             if is_nondeterministic(columns[-1].collation):  # a unique index may compare these rows bytewise
                 refuse_stored(ddl, found)
             continue
@@ -81,7 +81,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
         what = f"column {name} of composite type {found.name}"
         plan = DropPlan(parts={(found.id, old.id): what})
         if kind == "AT_DropColumn":
-            await drop_users(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
+            await drop_dependents(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
         else:
             refuse_stored(ddl, found)
             Dependents(ddl, plan).expand()
@@ -91,10 +91,10 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
                     "0A000",
                     detail=f'{user} depends on column "{name}"',
                 )
-        wanted = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
-        new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
-        place = columns.index(old)
-        columns = (*columns[:place], *new, *columns[place + 1 :])
+        column_def = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
+        new = () if kind == "AT_DropColumn" else (_attribute(ddl, column_def, old.id),)
+        position = columns.index(old)
+        columns = (*columns[:position], *new, *columns[position + 1 :])
     check_not_member(ddl, found, columns)
     cascade = all(item["AlterTableCmd"].get("behavior") == "DROP_CASCADE" for item in node["cmds"])
     tables = tables_to_alter(ddl, found, cascade=cascade)
@@ -123,7 +123,7 @@ async def rename_attribute(
     ddl: Ddl, node: Node, name: str, rename_column: Callable[[Ddl, Table, Node, str], Awaitable[None]]
 ) -> None:
     """ALTER TYPE ... RENAME ATTRIBUTE. `rename_column` makes the same change to a typed table."""
-    found = await _altered(ddl, node["relation"])
+    found = await _lock_composite(ddl, node["relation"])
     old = _column(found, found.columns, node["subname"])
     _ensure_new(found, found.columns, name)
     columns = tuple(replace(column, name=name) if column is old else column for column in found.columns)
@@ -147,11 +147,11 @@ def _ensure_new(found: CompositeType, columns: Sequence[Column], name: str) -> N
         raise QueryError(f'column "{name}" of relation "{found.name}" already exists', "42701")
 
 
-async def _altered(ddl: Ddl, place: Node) -> CompositeType:
+async def _lock_composite(ddl: Ddl, relation: Node) -> CompositeType:
     """Resolve and lock a composite type. Raises: 42P01, 42809."""
-    if not type_oid(ddl, _names(place)):
-        raise missing(ddl, place)
-    found = await altered_type(ddl, _names(place), None)
+    if not type_oid(ddl, _names(relation)):
+        raise missing(ddl, relation)
+    found = await altered_type(ddl, _names(relation), None)
     if not isinstance(found, CompositeType):
         raise QueryError(f'"{found.name}" is not a composite type', "42809")
     return found

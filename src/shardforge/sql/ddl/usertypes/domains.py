@@ -46,15 +46,15 @@ async def create_domain(ddl: Ddl, node: Node) -> str:
     """CREATE DOMAIN."""
     schema, name = await creation_place(ddl, strings(node["domainname"]))
     written = type_name(ddl, node["typeName"])
-    below = type_by_oid(written.oid)
-    if below.kind not in "bderm" and not is_composite(written.oid):
-        if below.kind == "c":
+    base = type_by_oid(written.oid)
+    if base.kind not in "bderm" and not is_composite(written.oid):
+        if base.kind == "c":
             raise unsupported("a domain over the row type of a table", position=position_of(node["typeName"]))
-        raise QueryError(f'"{below.display}" is not a valid base type for a domain', "42804")
+        raise QueryError(f'"{base.display}" is not a valid base type for a domain', "42804")
     if written.domain % 2:
         raise unsupported("a domain over an array of a domain")
     if not supported(written.oid):
-        raise unsupported(f"type {below.display}", position=position_of(node["typeName"]))
+        raise unsupported(f"type {base.display}", position=position_of(node["typeName"]))
     collation = check_collation(ddl, node["collClause"], written.oid) if "collClause" in node else ""
     oid = DOMAIN_OIDS.start + 2 * await ddl.new_oid()
     domain = Domain(
@@ -90,12 +90,12 @@ async def create_domain(ddl: Ddl, node: Node) -> str:
         elif kind == "CONSTR_CHECK":
             domain = await _with_check(ddl, domain, constraint)
         else:
-            raise _impossible(kind)
+            raise _invalid_constraint_error(kind)
     await ddl.put(domain)
     return "CREATE DOMAIN"
 
 
-def _impossible(kind: str) -> QueryError:
+def _invalid_constraint_error(kind: str) -> QueryError:
     if kind == "CONSTR_NOTNULL":
         return unsupported("ALTER DOMAIN ... ADD NOT NULL", hint="Use SET NOT NULL.")
     if kind.endswith("_ENFORCED"):
@@ -141,11 +141,11 @@ async def alter_domain(ddl: Ddl, node: Node) -> str:
     elif kind == "C":
         constraint = node["def"]["Constraint"]
         if constraint["contype"] != "CONSTR_CHECK":
-            raise _impossible(constraint["contype"])
+            raise _invalid_constraint_error(constraint["contype"])
         changed = await _with_check(ddl, domain, constraint)
         await _verify(ddl, domain, changed.checks[-1])
     elif kind == "X":
-        changed = _without(ddl, domain, node)
+        changed = _without_check(ddl, domain, node)
     else:
         check = _check_named(domain, node["name"])
         await _verify(ddl, domain, replace(check, validated=True))
@@ -162,7 +162,7 @@ def _check_named(domain: Domain, name: str) -> Check:
     return found
 
 
-def _without(ddl: Ddl, domain: Domain, node: Node) -> Domain:
+def _without_check(ddl: Ddl, domain: Domain, node: Node) -> Domain:
     try:
         gone = _check_named(domain, node["name"])
     except QueryError as error:
@@ -202,15 +202,15 @@ def _columns_of(ddl: Ddl, domain: Domain) -> Iterator[tuple[Table, Column, bool]
 
     `nested` means that the values are array elements or fields of a composite type.
     """
-    mentions, own, more = ReverseIndex(ddl.catalog), set[int](), {domain.id}
-    while more:
-        own |= more
-        more = {other.id for other in mentions.domains(*more) if other.parent & ~1 in more} - own
-    above = composites_over(ddl, own)
-    for table in mentions.tables(own | above):
+    dependents, domain_ids, frontier = ReverseIndex(ddl.catalog), set[int](), {domain.id}
+    while frontier:
+        domain_ids |= frontier
+        frontier = {other.id for other in dependents.domains(*frontier) if other.parent & ~1 in frontier} - domain_ids
+    composites = composites_over(ddl, domain_ids)
+    for table in dependents.tables(domain_ids | composites):
         for column in table.columns:
-            if not column.dropped and (column.domain & ~1 in own or column.type_oid & ~1 in above):
-                yield table, column, column.domain not in own
+            if not column.dropped and (column.domain & ~1 in domain_ids or column.type_oid & ~1 in composites):
+                yield table, column, column.domain not in domain_ids
 
 
 async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
@@ -218,8 +218,8 @@ async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
 
     Raises: 23514, 23502; 0A000 if the domain is nested in a stored array or composite value.
     """
-    for found, column, inside in list(_columns_of(ddl, domain)):
-        if inside and (check is None or check.validated):
+    for found, column, nested in list(_columns_of(ddl, domain)):
+        if nested and (check is None or check.validated):
             text = f'cannot alter type "{domain.name}" because column "{found.name}.{column.name}" uses it'
             raise QueryError(text, "0A000")
         table = await ddl.lock(found, TableLockMode.SHARE)
@@ -228,12 +228,12 @@ async def _verify(ddl: Ddl, domain: Domain, check: Check | None) -> None:
         elif check.validated:
             bound = expressions.bind(ddl, value_table(domain.type_oid, domain.typmod), check.expression)
             value = _value(column)
-            holds = rewrite(bound, partial(_instead, value))
-            await _verify_rows(ddl, table, column, holds, "values that violate the new constraint", "23514")
+            condition = rewrite(bound, partial(_substitute_value, value))
+            await _verify_rows(ddl, table, column, condition, "values that violate the new constraint", "23514")
         await ddl.revise(table)
 
 
-def _instead(value: tree.ColumnRef, part: tree.Expression) -> tree.ColumnRef | None:
+def _substitute_value(value: tree.ColumnRef, part: tree.Expression) -> tree.ColumnRef | None:
     return value if isinstance(part, tree.ColumnRef) else None
 
 

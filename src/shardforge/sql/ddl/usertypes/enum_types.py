@@ -78,9 +78,9 @@ async def alter_enum(ddl: Ddl, node: Node) -> str:
             message = f'enum label "{text}" already exists'
             ddl.skip_existing(message, "42710", if_not_exists=bool(node.get("skipIfNewValExists")))
             return "ALTER TYPE"
-        place, order = place_of(enum, neighbor, after=after)
+        position, order = place_of(enum, neighbor, after=after)
         added = EnumLabel(await ddl.new_oid(), text, order)
-        labels = (*enum.labels[:place], added, *enum.labels[place:])
+        labels = (*enum.labels[:position], added, *enum.labels[position:])
     await ddl.revise(enum, labels=labels)
     return "ALTER TYPE"
 
@@ -95,18 +95,18 @@ def _position(enum: Enum, text: str) -> int:
 def place_of(enum: Enum, neighbor: str | None, *, after: bool) -> tuple[int, float]:
     """Return (position, numeric value) for a new label. Raises: 22023; 0A000 if no value fits between its neighbors."""
     orders = [label.order for label in enum.labels]
-    place = len(orders) if neighbor is None else _position(enum, neighbor) + after
+    position = len(orders) if neighbor is None else _position(enum, neighbor) + after
     if not orders:
         return 0, 1.0
-    if place == len(orders):
-        return place, orders[-1] + 1
-    if place == 0:
+    if position == len(orders):
+        return position, orders[-1] + 1
+    if position == 0:
         return 0, orders[0] - 1
-    low, high = orders[place - 1], orders[place]
+    low, high = orders[position - 1], orders[position]
     middle = (low + high) / 2
     if not low < middle < high:
-        raise unsupported(f'another label between "{enum.labels[place - 1].name}" and "{neighbor}"')
-    return place, middle
+        raise unsupported(f'another label between "{enum.labels[position - 1].name}" and "{neighbor}"')
+    return position, middle
 
 
 def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:

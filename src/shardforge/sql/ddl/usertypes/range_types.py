@@ -12,7 +12,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import column_order, order_of
 from shardforge.sql.catalog.descriptors import RangeType
-from shardforge.sql.catalog.object_names import refuse_own_class
+from shardforge.sql.catalog.object_names import reject_user_class
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, split_name, strings
@@ -32,35 +32,35 @@ async def create_range(ddl: Ddl, node: Node) -> str:
     """CREATE TYPE ... AS RANGE."""
     schema, name = await creation_place(ddl, strings(node["typeName"]))
     name = checked_name(name)
-    given = _given(node)
+    given = _parse_attributes(node)
     if "subtype" not in given:
         raise QueryError('type attribute "subtype" is required', "42601")
     if "canonical" in given:
         raise unsupported("a range type with a canonical function")
     written = type_name(ddl, given["subtype"])
-    shown = format_type(written.oid, None)
+    subtype_name = format_type(written.oid, None)
     if written.domain:
         raise unsupported("a range type over a domain")
-    known = default_class("btree", written.oid)
+    operator_class = default_class("btree", written.oid)
     if "subtype_opclass" in given:
-        refuse_own_class(ddl.catalog, "btree", _names(given["subtype_opclass"]), ddl.search_path)
-        known = class_named("btree", _names(given["subtype_opclass"])[-1], written.oid)
-    if known is None:
+        reject_user_class(ddl.catalog, "btree", _names(given["subtype_opclass"]), ddl.search_path)
+        operator_class = class_named("btree", _names(given["subtype_opclass"])[-1], written.oid)
+    if operator_class is None:
         raise QueryError(
-            f'data type {shown} has no default operator class for access method "btree"',
+            f'data type {subtype_name} has no default operator class for access method "btree"',
             "42704",
             hint="You must specify an operator class for the range type or define a default operator class for the"
             " subtype.",
         )
-    named = ""
+    collation = ""
     if "collation" in given:
-        named = check_collation(ddl, {"collname": given["collation"]["names"]}, written.oid)
-    if order_of(named) or column_order(named, written.oid, ddl.catalog.database.text_order):
+        collation = check_collation(ddl, {"collname": given["collation"]["names"]}, written.oid)
+    if order_of(collation) or column_order(collation, written.oid, ddl.catalog.database.text_order):
         raise unsupported("a language-specific collation in a range type", hint='Specify COLLATION = "C".')
     oid = range_type_oid(written.oid, await ddl.new_oid())
     if not oid:
-        raise unsupported(f"a range type over type {shown}")
-    difference = _difference(ddl, _names(given["subtype_diff"]), written.oid) if "subtype_diff" in given else 0
+        raise unsupported(f"a range type over type {subtype_name}")
+    difference = _subtype_diff(ddl, _names(given["subtype_diff"]), written.oid) if "subtype_diff" in given else 0
     if "multirange_type_name" in given:
         schema_name, multirange = split_name(ddl, _names(given["multirange_type_name"]))
         if schema_name not in (None, schema.name):
@@ -78,11 +78,11 @@ async def create_range(ddl: Ddl, node: Node) -> str:
             if "multirange_type_name" in given
             else f'Failed while creating a multirange type for type "{name}".',
         )
-    await ddl.put(RangeType(oid, name, schema.id, written.oid, multirange, known.oid, difference, ddl.owner))
+    await ddl.put(RangeType(oid, name, schema.id, written.oid, multirange, operator_class.oid, difference, ddl.owner))
     return "CREATE TYPE"
 
 
-def _given(node: Node) -> dict[str, Any]:
+def _parse_attributes(node: Node) -> dict[str, Any]:
     """Parse the attributes into TypeName nodes by name. Raises: 42601."""
     found: dict[str, Any] = {}
     for item in node["params"]:
@@ -100,7 +100,7 @@ def _names(node: Node) -> list[str]:
     return strings(node["names"])
 
 
-def _difference(ddl: Ddl, names: list[str], subtype: int) -> int:
+def _subtype_diff(ddl: Ddl, names: list[str], subtype: int) -> int:
     """Resolve the subtype_diff function, which must be built in. Raises: 0A000, 42883, 42P17."""
     for row in pgdata.procs_named(names[-1]):
         if row.proargtypes == (subtype, subtype):

@@ -49,10 +49,10 @@ def _duplicate(found: NamedObject) -> QueryError:
     return duplicate_catalog_row(table, f"{table}_{prefix}name_index", key)
 
 
-async def _create(ddl: Ddl, made: NamedObject) -> None:
-    if ddl.catalog.objects.named(type(made), made.schema_id, made.name) is not None:
-        raise _duplicate(made)
-    await ddl.put(replace(made, id=await ddl.new_oid()))
+async def _create(ddl: Ddl, new_object: NamedObject) -> None:
+    if ddl.catalog.objects.named(type(new_object), new_object.schema_id, new_object.name) is not None:
+        raise _duplicate(new_object)
+    await ddl.put(replace(new_object, id=await ddl.new_oid()))
 
 
 # ---- configurations ------------------------------------------------------------------------------
@@ -88,20 +88,20 @@ async def alter_configuration(ddl: Ddl, node: Node) -> str:
         object_named(ddl.catalog, SearchDictionary, strings(item["List"]["items"]), ddl.search_path).id
         for item in node.get("dicts", [])
     )
-    known = {mapping.token: mapping.dictionaries for mapping in found.mappings}
+    by_token = {mapping.token: mapping.dictionaries for mapping in found.mappings}
     if kind == "DROP_MAPPING":
-        _drop(ddl, known, tokens, missing_ok=bool(node.get("missing_ok")))
+        _drop_mappings(ddl, by_token, tokens, missing_ok=bool(node.get("missing_ok")))
     elif kind.startswith("REPLACE_DICT"):
         old, new = dictionaries
-        for token in tokens or list(known):
-            known[token] = tuple(new if used == old else used for used in known.get(token, ()))
+        for token in tokens or list(by_token):
+            by_token[token] = tuple(new if used == old else used for used in by_token.get(token, ()))
     else:
         for token in tokens:
-            if kind == "ADD_MAPPING" and known.get(token):
+            if kind == "ADD_MAPPING" and by_token.get(token):
                 key = f"(mapcfg, maptokentype, mapseqno)=({found.id}, {token}, 1)"
                 raise duplicate_catalog_row("pg_ts_config_map", "pg_ts_config_map_index", key)
-            known[token] = dictionaries
-    mappings = tuple(SearchMapping(token, used) for token, used in sorted(known.items()) if used)
+            by_token[token] = dictionaries
+    mappings = tuple(SearchMapping(token, used) for token, used in sorted(by_token.items()) if used)
     await ddl.revise(found, mappings=mappings)
     return "ALTER TEXT SEARCH CONFIGURATION"
 
@@ -112,10 +112,10 @@ def _token(name: str) -> int:
     return _TOKENS[name]
 
 
-def _drop(ddl: Ddl, known: dict[int, tuple[int, ...]], tokens: list[int], *, missing_ok: bool) -> None:
+def _drop_mappings(ddl: Ddl, by_token: dict[int, tuple[int, ...]], tokens: list[int], *, missing_ok: bool) -> None:
     aliases = {number: alias for alias, number in _TOKENS.items()}
     for token in tokens:
-        if known.pop(token, None) is None:
+        if by_token.pop(token, None) is None:
             message = f'mapping for token type "{aliases[token]}" does not exist'
             ddl.skip_missing(message, "42704", missing_ok=missing_ok)
 
@@ -138,8 +138,8 @@ async def create_dictionary(ddl: Ddl, node: Node) -> str:
         raise QueryError("text search template is required", "42P17")
     files = await _files(ddl, tuple(options))
     dictionary((template, tuple(options), files))
-    made = SearchDictionary(0, checked_name(name), schema.id, template, tuple(options), files, ddl.owner)
-    await _create(ddl, made)
+    new_object = SearchDictionary(0, checked_name(name), schema.id, template, tuple(options), files, ddl.owner)
+    await _create(ddl, new_object)
     return "CREATE TEXT SEARCH DICTIONARY"
 
 
@@ -172,11 +172,11 @@ def _read(path: Path) -> str:
 def _template(ddl: Ddl, names: list[str]) -> str:
     """Resolve a template name, which is either built in or belongs to an extension and is in its schema."""
     name, schema = names[-1], names[-2] if len(names) > 1 else None
-    owner = ddl.catalog.extensions.owner_of(TEMPLATES.get(name, 0))
-    if owner is not None:
-        place = ddl.catalog.schema_by_id(owner.schema_id)
-        assert place is not None, "an extension's schema exists while the extension does"
-        if schema == place.name or (schema is None and place.name in ddl.search_path):
+    extension = ddl.catalog.extensions.owner_of(TEMPLATES.get(name, 0))
+    if extension is not None:
+        extension_schema = ddl.catalog.schema_by_id(extension.schema_id)
+        assert extension_schema is not None, "an extension's schema exists while the extension does"
+        if schema == extension_schema.name or (schema is None and extension_schema.name in ddl.search_path):
             return name
     elif schema in (None, "pg_catalog") and name != "unaccent" and (name in TEMPLATES or name in _NOT_HERE):
         return name

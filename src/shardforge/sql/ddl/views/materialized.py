@@ -89,9 +89,9 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
             return await mark_populated(ddl, table, populated=False)
     table = await ddl.lock(found, TableLockMode.EXCLUSIVE)
     if not any(map(_identifies_rows, table.indexes[1:])):
-        shown = f"{schema_of(ddl, table).name}.{table.name}"
+        qualified_name = f"{schema_of(ddl, table).name}.{table.name}"
         raise QueryError(
-            f'cannot refresh materialized view "{shown}" concurrently',
+            f'cannot refresh materialized view "{qualified_name}" concurrently',
             "55000",
             hint="Create a unique index with no WHERE clause on one or more columns of the materialized view.",
         )
@@ -99,8 +99,8 @@ async def begin_refresh(ddl: Ddl, node: Node) -> Table:
 
 
 def _identifies_rows(index: Index) -> bool:
-    whole = index.predicate is None and index.state == "public"
-    return index.unique and whole and all(part.column_id for part in index.columns)
+    covers_all_rows = index.predicate is None and index.state == "public"
+    return index.unique and covers_all_rows and all(part.column_id for part in index.columns)
 
 
 async def mark_populated(ddl: Ddl, table: Table, *, populated: bool) -> Table:
@@ -113,8 +113,8 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
     target, run = Target(ChangePlanner(ddl.catalog).of_table(table)), Run(ddl.ctx.execution, ())
     with closing(run.spools):
         difference = _Difference(target, run.spools)
-        for some in portions(rows):
-            difference.add_new(some)
+        for batch in portions(rows):
+            difference.add_new(batch)
         async for chunk in scan_rows(ddl, table):
             difference.add_stored(chunk)
         for portion in portions(difference.gone):
@@ -122,8 +122,8 @@ async def replace_rows(ddl: Ddl, table: Table, rows: Sequence[Row]) -> None:
             await target.delete(portion, run)
             await run.changed()
         for part in difference.missing():
-            made = [(*row, await ddl.store.row_numbers.rowid(table.storage_id)) for row in part]
-            await target.insert(made, run, numbered=True)
+            new_rows = [(*row, await ddl.store.row_numbers.rowid(table.storage_id)) for row in part]
+            await target.insert(new_rows, run, numbered=True)
             await run.changed()
         await run.finish()
 
@@ -166,7 +166,7 @@ class _Difference:
 
     def missing(self) -> Iterator[list[Row]]:
         """Yield the rows to insert, in batches."""
-        for some in chain(map(self._kept.absent, portions(self._distinct)), portions(self._repeated)):
+        for batch in chain(map(self._kept.absent, portions(self._distinct)), portions(self._repeated)):
             yield_point()
-            if some:
-                yield [self._writer.decode(one)[:-1] for one in some]
+            if batch:
+                yield [self._writer.decode(one)[:-1] for one in batch]

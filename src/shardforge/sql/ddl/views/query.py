@@ -27,12 +27,12 @@ def stored_query(ddl: Ddl, query: Node) -> tuple[View, tree.Query]:
     """Bind a query. Returns its stored form, as a View with no name or columns, and the bound query."""
     _check_kind(query)
     recording = Recording(expressions.environment(ddl))
-    own = recording.own(query)
-    bound = recording.bind(own)
+    parse_tree = recording.own(query)
+    bound = recording.bind(parse_tree)
     assert isinstance(bound, tree.Query), "a view's query is a SELECT or VALUES"
     expressions.require_schemas(ddl, recording.environment)
     view = _with_bindings(
-        View(TableId(0), "", 0, deparse_statement(written_out(recording.environment, own)), ()), recording, bound
+        View(TableId(0), "", 0, deparse_statement(written_out(recording.environment, parse_tree)), ()), recording, bound
     )
     return view, bound
 

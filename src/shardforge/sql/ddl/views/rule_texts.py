@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.definitions import relation_of
-from shardforge.sql.bind.dml.view_columns import shown_columns
+from shardforge.sql.bind.dml.view_columns import visible_columns
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
 from shardforge.sql.ddl.context import Node
@@ -77,16 +77,16 @@ def _part(recording: Recording, relation: Relation, event: str, node: Node) -> N
     """Bind a condition or an action. A bare `old` or `new` is the whole row, unless a column has that name."""
     while "NotifyStmt" not in node:
         try:
-            bind = _action if next(iter(node)).endswith("Stmt") else _condition
+            bind = _bind_action if next(iter(node)).endswith("Stmt") else _bind_condition
             tree = bind(recording, relation, event, recording.own(node))
-            made: Node = with_sides(written_out(recording.environment, tree))
-            return made
+            result: Node = with_sides(written_out(recording.environment, tree))
+            return result
         except QueryError as error:
             side = next((one for one in _SIDES[UPDATE] if error.message == f'column "{one}" does not exist'), None)
-            whole = node if side is None else _as_rows(node, side, relation)
-            if whole == node:
+            rewritten = node if side is None else _as_rows(node, side, relation)
+            if rewritten == node:
                 raise
-            node = whole
+            node = rewritten
     return node
 
 
@@ -106,13 +106,13 @@ def _rows(relation: Relation, event: str, *, bare: bool) -> Node:
     columns = [
         target(typed(_NULL, column), name)
         for side in _SIDES[event]
-        for column in shown_columns(relation)
+        for column in visible_columns(relation)
         for name in (f"{side}.{column.name}", column.name)[: 1 + bare]
     ]
     return select(columns, [])
 
 
-def _condition(recording: Recording, relation: Relation, event: str, node: Node) -> Node:
+def _bind_condition(recording: Recording, relation: Relation, event: str, node: Node) -> Node:
     """Bind a rule's condition. A bare `x` means `old.x` or `new.x`, which is ambiguous (42702) in an UPDATE rule."""
     tree: Node = replaced(node, recording.definition, relation, of_rows, _SIDES[event])
     recording.bind({"SelectStmt": select([], [subquery(_rows(relation, event, bare=True), ROWS)], [tree])})
@@ -123,7 +123,7 @@ def _condition(recording: Recording, relation: Relation, event: str, node: Node)
     return tree
 
 
-def _action(recording: Recording, relation: Relation, event: str, node: Node) -> Node:
+def _bind_action(recording: Recording, relation: Relation, event: str, node: Node) -> Node:
     environment, ((kind, inner),) = recording.environment, node.items()
     replaced(inner.get("withClause"), recording.definition, relation, _refuse_in_with, _SIDES[event])
     tree: Node = replaced(node, recording.definition, relation, of_rows, _SIDES[event])
@@ -146,20 +146,20 @@ def _with_columns(environment: BindEnvironment, node: Node) -> Node:
     lists = node.get("selectStmt", {}).get("SelectStmt", {}).get("valuesLists")
     if "cols" in node or lists is None or not isinstance(found, Table | View):
         return node
-    names = [column.name for column in shown_columns(found)][: len(lists[0]["List"]["items"])]
+    names = [column.name for column in visible_columns(found)][: len(lists[0]["List"]["items"])]
     return {**node, "cols": [{"ResTarget": {"name": name}} for name in names]}
 
 
 def _check_returning(relation: Relation, returned: Sequence[Any]) -> None:
     """Raise 42P17 unless the RETURNING list matches the relation's columns."""
-    columns = shown_columns(relation)
+    columns = visible_columns(relation)
     if len(returned) != len(columns):
         few = "few" if len(returned) < len(columns) else "many"
         raise QueryError(f"RETURNING list has too {few} entries", "42P17")
-    for place, (output, column) in enumerate(zip(returned, columns, strict=True), start=1):
+    for position, (output, column) in enumerate(zip(returned, columns, strict=True), start=1):
         if output.type != column.type_oid:
             raise QueryError(
-                f'RETURNING list\'s entry {place} has different type from column "{column.name}"',
+                f'RETURNING list\'s entry {position} has different type from column "{column.name}"',
                 "42P17",
                 detail=f"RETURNING list entry has type {format_type(output.type)}, but column has type"
                 f" {format_type(column.type_oid)}.",

@@ -24,7 +24,7 @@ from shardforge.sql.ddl.names import (
 from shardforge.sql.ddl.views.rule_texts import with_texts
 
 Relation = Table | View
-_OF_VIEW: Final = "_RETURN"
+_VIEW_RULE_NAME: Final = "_RETURN"
 """The name of the rule under which the catalog shows a view's query."""
 _EVENTS: Final = {"CMD_INSERT": INSERT, "CMD_UPDATE": UPDATE, "CMD_DELETE": DELETE}
 ENABLED: Final = {
@@ -51,7 +51,7 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
         raise unsupported("a rule ON SELECT", hint="Use CREATE VIEW.")
     relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     name, instead = checked_name(node["rulename"]), bool(node.get("instead"))
-    if name == _OF_VIEW:
+    if name == _VIEW_RULE_NAME:
         raise QueryError(f'non-view rule for "{relation.name}" must not be named "{name}"', "42P17")
     old = next((rule for rule in relation.rules if rule.name == name), None)
     if old is not None and not node.get("replace"):
@@ -106,7 +106,7 @@ async def drop_rule(ddl: Ddl, node: Node) -> str:
         schema, relation = split_name(ddl, names)
         found = ddl.catalog.relation(schema, relation, ddl.search_path)
         what = f'relation "{".".join(names)}"' if found is None else f'rule "{name}" for relation "{relation}"'
-        if isinstance(found, View) and name == _OF_VIEW:
+        if isinstance(found, View) and name == _VIEW_RULE_NAME:
             message = f"cannot drop rule {name} on view {found.name} because view {found.name} requires it"
             raise QueryError(message, "2BP01", hint=f"You can drop view {found.name} instead.")
         rules = found.rules if isinstance(found, Table | View) else ()
@@ -131,10 +131,10 @@ async def rename_rule(ddl: Ddl, node: Node, name: str) -> None:
     """ALTER RULE ... RENAME TO."""
     relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     is_view = isinstance(relation, View)
-    if is_view and node["subname"] == _OF_VIEW:
+    if is_view and node["subname"] == _VIEW_RULE_NAME:
         raise QueryError("renaming an ON SELECT rule is not allowed", "42P17")
     old = _named(relation, node["subname"])
-    if (is_view and name == _OF_VIEW) or any(rule.name == name for rule in relation.rules):
+    if (is_view and name == _VIEW_RULE_NAME) or any(rule.name == name for rule in relation.rules):
         raise QueryError(f'rule "{name}" for relation "{relation.name}" already exists', "42710")
     await _change(ddl, relation, old, replace(old, name=name))
 

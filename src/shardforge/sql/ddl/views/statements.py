@@ -100,7 +100,7 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
     old = await ddl.lock_exclusively(old)
     check_reusable(ddl, old)
     _check_replacement(ddl, old, view)
-    if old.id in _all_used(ddl, view):
+    if old.id in _transitive_relations(ddl, view):
         raise QueryError(f'infinite recursion detected in rules for relation "{view.name}"', "42P17")
     check_not_member(ddl, old, view.columns)
     view = replace(
@@ -129,20 +129,20 @@ def _with_defaults(columns: tuple[Column, ...], old: tuple[Column, ...]) -> tupl
     return tuple(replace(column, default=known.get(column.id)) for column in columns)
 
 
-def _all_used(ddl: Ddl, view: View) -> set[int]:
+def _transitive_relations(ddl: Ddl, view: View) -> set[int]:
     seen: set[int] = set()
-    waiting = list(relations_read(view))
-    while waiting:
-        oid = waiting.pop()
+    stack = list(relations_read(view))
+    while stack:
+        oid = stack.pop()
         if oid not in seen:
             seen.add(oid)
             found: Any = ddl.catalog.relation_by_id(oid)
             if isinstance(found, View):
-                waiting.extend(relations_read(found))
+                stack.extend(relations_read(found))
     return seen
 
 
-def _collation_now(ddl: Ddl, view: View, column: Column) -> str | None:
+def _effective_collation(ddl: Ddl, view: View, column: Column) -> str | None:
     """The collation of a view's column, derived from the query if an older release did not record one."""
     if column.collation:
         return column.collation
@@ -163,13 +163,13 @@ def _check_replacement(ddl: Ddl, old: View, new: View) -> None:
             )
         domain = after.domain if before.domain and after.domain else before.domain  # older views record no domains
         if (before.type_oid, before.typmod, before.domain) != (after.type_oid, after.typmod, domain):
-            was, now = (
+            old_type, new_type = (
                 declared_name(c.domain or c.type_oid, c.typmod, ddl.catalog, ddl.search_path) for c in (before, after)
             )
             raise QueryError(
-                f'cannot change data type of view column "{before.name}" from {was} to {now}',
+                f'cannot change data type of view column "{before.name}" from {old_type} to {new_type}',
                 "42P16",
             )
-        if before.collation != after.collation and _collation_now(ddl, old, before) != after.collation:
+        if before.collation != after.collation and _effective_collation(ddl, old, before) != after.collation:
             change = f'from "{before.collation or "default"}" to "{after.collation or "default"}"'
             raise QueryError(f'cannot change collation of view column "{before.name}" {change}', "42P16")

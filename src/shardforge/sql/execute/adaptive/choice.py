@@ -29,7 +29,7 @@ class Choice(Operator):
         self._sorting = sorting
         self._top = top
         self._budget = budget
-        self._turns: dict[int, int] = {}
+        self._winning_attempts: dict[int, int] = {}
         """By hash of the parameters, the attempt that succeeded, so that later executions start there. Only a hint."""
 
     def open(self, run: Run) -> Cursor:
@@ -39,25 +39,25 @@ class Choice(Operator):
 
     async def rows(self, run: Run, account: Account) -> list[Row]:
         """Alternate between the plans until one finishes within its budget, and return its rows."""
-        wanted, outer = first_rows(self._top, run) or 0, run.budget
-        values = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
-        turn = self._turns.get(values, 0)
+        limit, outer_budget = first_rows(self._top, run) or 0, run.budget
+        params_hash = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
+        attempt = self._winning_attempts.get(params_hash, 0)
         while True:
-            run.budget = min(outer, run.seen + (self._budget + wanted) * GROWTH ** (turn // 2))
+            run.budget = min(outer_budget, run.seen + (self._budget + limit) * GROWTH ** (attempt // 2))
             try:
-                rows = await self._first(self._plans[turn % 2], wanted, run, account)
+                rows = await self._first(self._plans[attempt % 2], limit, run, account)
             except OverBudgetError:
-                if run.seen > outer:
+                if run.seen > outer_budget:
                     raise
                 account.release()
-                turn += 1
+                attempt += 1
                 continue
             finally:
-                run.budget = outer
-            if turn:
-                if len(self._turns) >= REMEMBERED_MAX:
-                    self._turns.clear()
-                self._turns[values] = turn
+                run.budget = outer_budget
+            if attempt:
+                if len(self._winning_attempts) >= REMEMBERED_MAX:
+                    self._winning_attempts.clear()
+                self._winning_attempts[params_hash] = attempt
             return rows
 
     async def _first(self, plan: Operator, wanted: int, run: Run, account: Account) -> list[Row]:

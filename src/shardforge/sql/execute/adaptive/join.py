@@ -21,7 +21,7 @@ from shardforge.sql.plan.nodes import Hashed
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
 """Counting the right side's index entries starts when the lookups so far cost as much as hashing this many rows."""
 GROWTH: Final = 4
-HASHED_FOR_A_LOOK_UP: Final = 8
+HASHED_ROWS_PER_LOOKUP: Final = 8
 """A table of unknown size is hashed once it has at most this many rows per lookup done so far."""
 
 
@@ -60,8 +60,8 @@ class _FirstRows(Cursor):
         self._join = join
         self._run = run
         self._taken = 0
-        self._after = join.after
-        self._due = FIRST_ENTRIES
+        self._switch_threshold = join.after
+        self._next_count_at = FIRST_ENTRIES
         self.kept: list[Row] | None = None
 
     async def next(self, goal: int) -> list[Row] | None:
@@ -74,17 +74,17 @@ class _FirstRows(Cursor):
         return rows
 
     async def _hashing_pays(self) -> bool:
-        if self._taken <= self._after:
-            most = int(self._taken * self._join.pace)
-            return most >= self._due and await self._right_has_at_most(most)
-        self._after = GROWTH * self._taken
-        unmeasured, most = self._join.unmeasured, HASHED_FOR_A_LOOK_UP * self._taken
-        return unmeasured is None or await entries_up_to(unmeasured, self._run, most) <= most
+        if self._taken <= self._switch_threshold:
+            limit = int(self._taken * self._join.pace)
+            return limit >= self._next_count_at and await self._right_has_at_most(limit)
+        self._switch_threshold = GROWTH * self._taken
+        unmeasured, limit = self._join.unmeasured, HASHED_ROWS_PER_LOOKUP * self._taken
+        return unmeasured is None or await entries_up_to(unmeasured, self._run, limit) <= limit
 
-    async def _right_has_at_most(self, most: int) -> bool:
-        self._due = GROWTH * most
+    async def _right_has_at_most(self, limit: int) -> bool:
+        self._next_count_at = GROWTH * limit
         for access in self._join.counted:
-            if await entries_up_to(access, self._run, most) <= most:
+            if await entries_up_to(access, self._run, limit) <= limit:
                 return True
         return False
 
@@ -102,12 +102,12 @@ class _Adapting(Cursor):
 
     async def next(self, goal: int) -> list[Row] | None:
         rows = await self._joined.next(goal)
-        kept = self._first.kept
-        if rows is not None or kept is None:
+        pending_batch = self._first.kept
+        if rows is not None or pending_batch is None:
             return rows
         self._first.kept = None
         self._joined.close()
-        self._joined = self._join.hashing.open_over(Listed(kept, self._lefts), self._run)
+        self._joined = self._join.hashing.open_over(Listed(pending_batch, self._lefts), self._run)
         return await self._joined.next(goal)
 
     def close(self) -> None:

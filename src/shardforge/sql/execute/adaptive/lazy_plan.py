@@ -25,7 +25,7 @@ _SELF_CONTAINED: Final = (
 )
 
 
-def may_compile_late(plan: nodes.Node) -> bool:
+def can_compile_lazily(plan: nodes.Node) -> bool:
     """Whether a plan can be compiled lazily, because the operators above it need to know only its columns.
 
     They need the compiled operators if the plan caches rows that an enclosing WITH must reset, or scans a catalog table
@@ -35,7 +35,7 @@ def may_compile_late(plan: nodes.Node) -> bool:
 
 
 class LazyPlan(Operator):
-    """A lazily compiled plan, for which `may_compile_late` must be true.
+    """A lazily compiled plan, for which `can_compile_lazily` must be true.
 
     The primary plan has the same expressions, so it already reports their side effects. Compilation reads only the plan
     nodes. If two sessions compile concurrently, either result is valid.

@@ -45,9 +45,9 @@ class Lead(Prelude):
         return self._plans[0].open(run)
 
 
-async def _have_at_most(accesses: list[AccessReader], most: int, run: Run) -> bool:
+async def _have_at_most(accesses: list[AccessReader], limit: int, run: Run) -> bool:
     for access in accesses:
-        most -= await entries_up_to(access, run, most)
-        if most < 0:
+        limit -= await entries_up_to(access, run, limit)
+        if limit < 0:
             return False
     return True

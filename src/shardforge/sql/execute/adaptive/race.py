@@ -66,11 +66,11 @@ class _Racing(Cursor):
         self._pairs: Cursor | None = None
         self._winner: Cursor | None = None
         self._read = 0
-        self._due = 0
+        self._next_count_at = 0
         """The rivals are counted again once the scan has read this many rows. -1 means never."""
         self._counted = 0
         """Every rival is known to have more entries than this."""
-        self._given: set[bytes] = set()
+        self._returned_keys: set[bytes] = set()
         self._entries: KeptEntries | None = None
         """The winner's entries, held until its scan takes them."""
 
@@ -84,14 +84,14 @@ class _Racing(Cursor):
                 if source is None:
                     return None
                 self._pairs = race.scan.as_needed(source, run)
-                self._due = max(FIRST_ROWS, min(goal + 1, FIRST_ENTRIES))
+                self._next_count_at = max(FIRST_ROWS, min(goal + 1, FIRST_ENTRIES))
         while self._winner is None:
-            if 0 <= self._due <= self._read:
-                self._due = GROWTH * self._read
+            if 0 <= self._next_count_at <= self._read:
+                self._next_count_at = GROWTH * self._read
                 await self._count(0)
                 continue
             assert self._pairs is not None, "the scan has begun"
-            found = await self._pairs.next(goal if self._due < 0 else min(goal, self._due))
+            found = await self._pairs.next(goal if self._next_count_at < 0 else min(goal, self._next_count_at))
             if found is None:
                 return None
             self._read += len(found)
@@ -102,18 +102,18 @@ class _Racing(Cursor):
         return await self._rest(self._winner, goal)
 
     def _note(self, rows: list[Row]) -> None:
-        if self._due >= 0:
+        if self._next_count_at >= 0:
             key = self._race.key
-            self._given.update([row[key] for row in rows])
-            if len(self._given) > ROWS_MAX:
-                self._due, self._given = -1, set()
+            self._returned_keys.update([row[key] for row in rows])
+            if len(self._returned_keys) > ROWS_MAX:
+                self._next_count_at, self._returned_keys = -1, set()
 
     async def _count(self, least: int) -> None:
         """Open the first rival with few entries relative to the rows read so far, or with at most `least` entries."""
         for rival in self._race.rivals:
-            most = max(int(self._read * rival.pace), least)
+            limit = max(int(self._read * rival.pace), least)
             kept: Pairs = []
-            if most > self._counted and (count := await entries_up_to(rival.access, self._run, most, kept)) <= most:
+            if limit > self._counted and (count := await entries_up_to(rival.access, self._run, limit, kept)) <= limit:
                 # A cursor that locks row by row can fetch the rows at a newer snapshot, so it must reread the entries.
                 if len(kept) == count and not self._run.resumes:
                     self._entries = KeptEntries(rival.access.access, kept)
@@ -122,11 +122,11 @@ class _Racing(Cursor):
         self._counted = max(self._counted, least)
 
     async def _rest(self, winner: Cursor, goal: int) -> list[Row] | None:
-        given, key, run = self._given, self._race.key, self._run
+        returned, key, run = self._returned_keys, self._race.key, self._run
         run.counted, self._entries = self._entries, None
         try:
             while (rows := await winner.next(goal)) is not None:
-                if fresh := [row for row in rows if row[key] not in given] if given else rows:
+                if fresh := [row for row in rows if row[key] not in returned] if returned else rows:
                     return fresh
             return None
         finally:

@@ -200,21 +200,21 @@ class PartitionRules(RowRules):
         rules._updates = True
         return rules
 
-    def _of(self, partition: Any) -> RowRules:
+    def _partition_rules(self, partition: Any) -> RowRules:
         rules: RowRules = partition.target.rules
         return rules.on_conflict() if self._updates else rules
 
     def completed(self, row: Row, ctx: Any) -> Row:
         """Compute the row's generated columns and check it, by the rules of its partition."""
         partition = self._route(row, ctx)
-        made: Row = partition.up(self._of(partition).completed(partition.down(row), ctx))
-        return made
+        result: Row = partition.up(self._partition_rules(partition).completed(partition.down(row), ctx))
+        return result
 
     def computed(self, row: Row, ctx: Any) -> Row:
         """Return the row with its partition's generated columns. Raises 23502 or 23514 for a domain violation."""
         partition = self._route(row, ctx)
-        made: Row = partition.up(self._of(partition).computed(partition.down(row), ctx))
-        return made
+        result: Row = partition.up(self._partition_rules(partition).computed(partition.down(row), ctx))
+        return result
 
     def check(self, row: Row, ctx: Any) -> None:
         """Raise 23502 or 23514 if the row violates a constraint of its partition."""

@@ -73,7 +73,7 @@ class _Constraint:
         own = entries.index
         self._index = index
         self._timing = Timing(own.constraint_oid, own.deferrable, own.initially_deferred)
-        recheck = Task(change.table.id, None, partial(_check_hidden, index))
+        recheck = Task(change.table.id, None, partial(_recheck_neighbours, index))
         self._task = Task(change.table.id, self._timing, partial(_check, index, recheck))
         self._early_task = Task(change.table.id, None, partial(_check_early, index))
 
@@ -94,12 +94,12 @@ class _Constraint:
 
 async def _check_early(index: GuardedIndex, due: Sequence[_Due], run: Run) -> None:
     early = run.exec.deferral.early_checks()
-    for some in run.spools.groups(due, CHECKED_MAX):
-        entries = {ticket: entry for entry, _, ticket in each(some)}
-        doubtful = early.doubtful_beside(entries)
+    for batch in run.spools.groups(due, CHECKED_MAX):
+        entries = {ticket: entry for entry, _, ticket in each(batch)}
+        doubtful = early.other_unpassed_entries(entries)
         if doubtful is None:
             return
-        passed = await index.check_early(await _still_written(some, run), doubtful, run)
+        passed = await index.check_early(await _still_written(batch, run), doubtful, run)
         for ticket, entry in entries.items():
             if entry in passed:
                 early.note_passed(ticket)
@@ -108,8 +108,8 @@ async def _check_early(index: GuardedIndex, due: Sequence[_Due], run: Run) -> No
 async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: Run) -> None:
     """Check the queued rows. Raises 23505 or 23P01."""
     early = run.exec.deferral.early_checks()
-    for some in run.spools.groups(due, CHECKED_MAX):
-        unchecked = [one for one in each(some) if not early.has_passed(one[2])]
+    for batch in run.spools.groups(due, CHECKED_MAX):
+        unchecked = [one for one in each(batch) if not early.has_passed(one[2])]
         rows = await _still_written(unchecked, run)
         if len(rows) < len(unchecked):
             written = dict(rows)
@@ -120,14 +120,14 @@ async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: R
         await run.changed()
 
 
-async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> None:
-    """Recheck the neighbours of the rows in `gone`, which were removed before their own check. Raises 23P01.
+async def _recheck_neighbours(index: GuardedIndex, removed: Sequence[Row], run: Run) -> None:
+    """Recheck the neighbours of the rows in `removed`, which were removed before their own check. Raises 23P01.
 
     A neighbour may have passed only because it was compared with such a row (`Exclusion.hidden_by`). This runs after
     the other checks.
     """
-    for some in run.spools.groups(gone, CHECKED_MAX):
-        conflict = await index.check(await index.hidden_by(some, run), run)
+    for batch in run.spools.groups(removed, CHECKED_MAX):
+        conflict = await index.check(await index.hidden_by(batch, run), run)
         if conflict is not None:
             raise index.violation(conflict, run)
         await run.changed()
@@ -146,9 +146,9 @@ async def _still_written(due: Sequence[_Due], run: Run) -> list[tuple[bytes, Row
 def _later_row_first(conflict: Conflict, due: Sequence[_Due]) -> Conflict:
     """If a row conflicted with one from a later batch, swap them so that the error reports the later row as new."""
     new, is_later = conflict.new, False
-    for place, (entry, row, _) in enumerate(each(due)):
+    for position, (entry, row, _) in enumerate(each(due)):
         if is_later and entry == conflict.entry:
-            return Conflict(NewRow(place, entry, conflict.values, row), new.entry, new.values)
+            return Conflict(NewRow(position, entry, conflict.values, row), new.entry, new.values)
         is_later = is_later or entry == new.entry
     return conflict
 
@@ -160,12 +160,12 @@ class _Key(GuardedIndex):
         return True
 
     async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
-        first, own = group[0], {new.entry for new in group}
+        first, new_entries = group[0], {new.entry for new in group}
         spans = self._entries.space.spans_of_key(first.values, self._entries.shard(first.row) or None)
         async with aclosing(run.transaction.scan_spans(spans)) as chunks:
             async for chunk in chunks:
                 for entry, _ in chunk:
-                    if entry not in own:
+                    if entry not in new_entries:
                         return Conflict(first, entry, first.values)
         return Conflict(group[1], first.entry, first.values) if len(group) > 1 else None
 

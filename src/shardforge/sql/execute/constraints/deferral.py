@@ -62,8 +62,8 @@ class Deferral:
         """Whether the constraint's checks are currently deferred to the end of the transaction."""
         if not key.deferrable:
             return False
-        said = self._single.get(key.oid, self._everything) if self._single else self._everything
-        return key.initially_deferred if said is None else said
+        override = self._single.get(key.oid, self._everything) if self._single else self._everything
+        return key.initially_deferred if override is None else override
 
     def early_checks(self) -> EarlyChecks:
         """Return the state of early checks. It is created lazily, because most transactions have none."""
@@ -105,7 +105,7 @@ class Deferral:
         self._everything = deferred
         self._single = {}
 
-    def set_some(self, oids: Collection[int], *, deferred: bool) -> None:
+    def set_named(self, oids: Collection[int], *, deferred: bool) -> None:
         """Apply SET CONSTRAINTS to the given constraints."""
         self._single = {**self._single, **dict.fromkeys(oids, deferred)}
 

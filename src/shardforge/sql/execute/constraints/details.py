@@ -39,15 +39,15 @@ class Viewer:
         """Describe a rejected row. Columns whose values the statement supplied (`given`) are always shown."""
         if self._has_policies(table):
             return ""
-        is_whole = self._reads_table(table)
+        can_read_all = self._can_read_table(table)
         columns = {column.id: column for column in table.columns if not column.dropped and not column.hidden}
         names, texts = [], []
         for attnum, value in zip(attnums, row, strict=True):
             column = columns.get(attnum)
-            if column is not None and (is_whole or attnum in given or self._reads_column(table, attnum)):
+            if column is not None and (can_read_all or attnum in given or self._can_read_column(table, attnum)):
                 names.append(column.name)
                 texts.append("virtual" if column.virtual else _cut(self._text(column.type_oid, value)))
-        if is_whole:
+        if can_read_all:
             return f"Failing row contains ({', '.join(texts)})."
         return f"Failing row contains ({', '.join(names)}) = ({', '.join(texts)})." if names else ""
 
@@ -99,25 +99,25 @@ class Viewer:
         """
         if self._has_policies(table):
             return False
-        return self._reads_table(table) or all(
-            attnum is not None and self._reads_column(table, attnum) for attnum in attnums
+        return self._can_read_table(table) or all(
+            attnum is not None and self._can_read_column(table, attnum) for attnum in attnums
         )
 
     def _has_policies(self, table: Table) -> bool:
-        access, now = self.access, self._as_it_is(table)
-        if access is None or isinstance(now, View):
+        access, current = self.access, self._current_relation(table)
+        if access is None or isinstance(current, View):
             return False
-        return now is None or limited_by(access.catalog, now, access.role) is not None
+        return current is None or limited_by(access.catalog, current, access.role) is not None
 
-    def _reads_table(self, table: Table) -> bool:
-        access, now = self.access, self._as_it_is(table)
-        return access is None or (now is not None and "r" in rights_of(now, access.roles))
+    def _can_read_table(self, table: Table) -> bool:
+        access, current = self.access, self._current_relation(table)
+        return access is None or (current is not None and "r" in rights_of(current, access.roles))
 
-    def _reads_column(self, table: Table, attnum: int) -> bool:
-        access, now = self.access, self._as_it_is(table)
-        return access is None or (now is not None and "r" in column_rights(now, attnum, access.roles))
+    def _can_read_column(self, table: Table, attnum: int) -> bool:
+        access, current = self.access, self._current_relation(table)
+        return access is None or (current is not None and "r" in column_rights(current, attnum, access.roles))
 
-    def _as_it_is(self, table: Table) -> Table | View | None:
+    def _current_relation(self, table: Table) -> Table | View | None:
         """Look up the relation with its current privileges. A plan can be stale, and represents views as tables."""
         found = None if self.access is None else self.access.catalog.relation_by_id(table.id)
         return found if isinstance(found, Table | View) else None
@@ -142,7 +142,7 @@ def conflict_detail(
     return f"Key {first} conflicts with existing key {second}." if first else "Key conflicts with existing key."
 
 
-def about_key(key: str, words: str) -> str:
+def key_detail(key: str, words: str) -> str:
     """Return a sentence about a foreign key, including its values if they may be shown."""
     return f"Key {key} {words}." if key else f"Key {words}."
 

@@ -39,7 +39,7 @@ class EarlyChecks:
         self._open[self._last] = entry
         return self._last
 
-    def doubtful_beside(self, tickets: Collection[int]) -> set[bytes] | None:
+    def other_unpassed_entries(self, tickets: Collection[int]) -> set[bytes] | None:
         """Return the entries of all other rows that have not passed, or None if there are too many."""
         if self._last > ROWS_MAX or len(self._open) - len(tickets) > DOUBTFUL_MAX:
             return None

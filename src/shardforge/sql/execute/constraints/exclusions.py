@@ -28,7 +28,7 @@ from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.keyspace import Limit, equal_places
+from shardforge.sql.catalog.keyspace import Limit, equality_positions
 from shardforge.sql.execute.constraints.details import conflict_detail, current_viewer
 from shardforge.sql.execute.constraints.guarded import Conflict, GuardedIndex, NewRow, Values
 from shardforge.sql.execute.context import Row, Run, portions
@@ -58,8 +58,8 @@ class Comparison:
         operators = [row for row in map(pgdata.operator_by_oid, index.exclusion) if row is not None]
         types = [part.type_oid for part in index.columns]
         self._tests = [comparer_of(row.oprcode, oid, oid) for row, oid in zip(operators, types, strict=True)]
-        places = equal_places(index)
-        self.leading = next((n for n in range(len(places)) if places[n] != n), len(places))
+        positions = equality_positions(index)
+        self.leading = next((n for n in range(len(positions)) if positions[n] != n), len(positions))
         """The number of leading columns that are compared with `=`."""
         self.in_order = (
             self.leading == len(types) - 1
@@ -68,7 +68,7 @@ class Comparison:
             and not index.columns[-1].descending
         )
         """Whether the rows of a group are disjoint ranges, sorted in index order."""
-        self.key = sort_key(types[-1]) or _itself
+        self.key = sort_key(types[-1]) or _identity
         self._extent = EXTENTS[types[-1]] if is_shape(types[-1]) and self.leading == len(types) - 1 else None
         """The extent function of the column compared with && or ~=, if it is a shape and the only such column."""
         self._is_same = operators[-1].oprname == "~="
@@ -85,7 +85,7 @@ class Comparison:
     def candidates(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
         """Return the pairs of a group's rows that must be compared."""
         if self._extent is not None:
-            return self._reaching(rows)
+            return self._sweep_pairs(rows)
         if not self.in_order:
             return combinations(rows, 2)
         return pairwise(in_order(rows, lambda values: self.key(values[-1])))
@@ -104,7 +104,7 @@ class Comparison:
             return None, None
         return Limit(edges[0], inclusive=True, of_right=not self._is_same), Limit(edges[1], inclusive=True)
 
-    def _reaching(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
+    def _sweep_pairs(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
         """Sweep from left to right, pairing each shape with the earlier ones that extend to it."""
         found = [(self.edges(values) or (0.0, 0.0), values) for values in each(rows)]
         before: list[tuple[float, Values]] = []
@@ -114,7 +114,7 @@ class Comparison:
             before.append((right, values))
 
 
-def _itself(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
@@ -136,18 +136,18 @@ class _Disjoint:
 
     def add(self, new: NewRow) -> None:
         key = self._comparison.key(new.values[-1])
-        place = bisect_left(self._keys, key)
-        self._keys.insert(place, key)
-        self.rows.insert(place, new)
+        position = bisect_left(self._keys, key)
+        self._keys.insert(position, key)
+        self.rows.insert(position, new)
 
     def first_excluded_by(self, values: Values, run: Run) -> NewRow | None:
         """Return the earliest written row among those that overlap a range."""
-        behind = bisect_left(self._keys, self._comparison.key(values[-1]))
+        insert_at = bisect_left(self._keys, self._comparison.key(values[-1]))
         found: list[NewRow] = []
-        for place in each(range(max(behind - 1, 0), len(self.rows))):
-            if self._comparison.exclude(self.rows[place].values, values, run):
-                found.append(self.rows[place])
-            elif place >= behind:
+        for position in each(range(max(insert_at - 1, 0), len(self.rows))):
+            if self._comparison.exclude(self.rows[position].values, values, run):
+                found.append(self.rows[position])
+            elif position >= insert_at:
                 break
         return min(found, key=lambda new: new.place, default=None)
 
@@ -163,19 +163,19 @@ class Exclusion(GuardedIndex):
         return self._comparison.exclude(one, other, run)
 
     async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
-        places = {new.entry: new.place for new in each(group)}
+        positions = {new.entry: new.place for new in each(group)}
         if self._comparison.in_order:
             group = [new for new in each(group) if not new.values[-1].flags & EMPTY_FLAG]
             if len(group) >= MANY:
-                found = await self._first_of_many(group, places, doubtful, run)
+                found = await self._first_conflict_in_bulk(group, positions, doubtful, run)
                 if found is None:
                     return None
-                later = {entry for entry, place in places.items() if place >= found.new.place}
-                return await self._conflict_of(found.new, places, later, doubtful, run) or found
-        later = set(places)
+                later = {entry for entry, position in positions.items() if position >= found.new.place}
+                return await self._oldest_conflict(found.new, positions, later, doubtful, run) or found
+        later = set(positions)
         for new in group:
             yield_point()
-            if (found := await self._conflict_of(new, places, later, doubtful, run)) is not None:
+            if (found := await self._oldest_conflict(new, positions, later, doubtful, run)) is not None:
                 return found
             later.remove(new.entry)
         return None
@@ -201,19 +201,19 @@ class Exclusion(GuardedIndex):
                 stop = min(end, spans[place][0]) if place < len(spans) else end  # never scan a deleted entry twice
                 async for chunk in transaction.scan(start, stop, limit=1):
                     following.update(chunk[:1])
-            own = await transaction.changed_among(list(following))
-            found = await self._read([pair for pair in following.items() if pair[0] in own], run)
+            written = await transaction.changed_among(list(following))
+            found = await self._read([pair for pair in following.items() if pair[0] in written], run)
         return [(one.entry, one.row) for one in found]
 
-    async def _conflict_of(
-        self, new: NewRow, places: Mapping[bytes, int], later: Container[bytes], doubtful: Container[bytes], run: Run
+    async def _oldest_conflict(
+        self, new: NewRow, positions: Mapping[bytes, int], later: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> Conflict | None:
         """Find the oldest row that conflicts with a new one, which is the row that a small PostgreSQL index reports.
 
-        `places` gives the write order of the new rows. For other rows, the primary key approximates age.
+        `positions` gives the write order of the new rows. For other rows, the primary key approximates age.
         """
         found: list[_Stored] = []
-        async with aclosing(self._near(new, None, later, doubtful, run)) as others:
+        async with aclosing(self._candidates_for_row(new, None, later, doubtful, run)) as others:
             async for other in others:
                 if self.exclude(new.values, other.values, run):
                     found.append(other)
@@ -221,15 +221,15 @@ class Exclusion(GuardedIndex):
                         break
         if not found:
             return None
-        oldest = min(found, key=lambda other: (places.get(other.entry, -1), self._primary_key(other.row)))
+        oldest = min(found, key=lambda other: (positions.get(other.entry, -1), self._primary_key(other.row)))
         return Conflict(new, oldest.entry, oldest.values)
 
     def _primary_key(self, row: Row) -> bytes:
         writer = self._writer
         return self._entries.space.primary_suffix([row[writer.position[attnum]] for attnum in writer.key_columns])
 
-    async def _first_of_many(
-        self, group: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
+    async def _first_conflict_in_bulk(
+        self, group: Sequence[NewRow], new_entries: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> Conflict | None:
         """Compare many new ranges with each other in memory, and then with the stored ranges around them."""
         disjoint = _Disjoint(self._comparison)
@@ -239,33 +239,33 @@ class Exclusion(GuardedIndex):
                 first = Conflict(new, earlier.entry, earlier.values)
                 break
             disjoint.add(new)
-        async for other in self._around(disjoint.rows, own, doubtful, run):
-            met = disjoint.first_excluded_by(other.values, run)
-            if met is not None and (first is None or met.place < first.new.place):
-                first = Conflict(met, other.entry, other.values)
+        async for other in self._around(disjoint.rows, new_entries, doubtful, run):
+            overlapping = disjoint.first_excluded_by(other.values, run)
+            if overlapping is not None and (first is None or overlapping.place < first.new.place):
+                first = Conflict(overlapping, other.entry, other.values)
         return first
 
     async def _around(
         self, ordered: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> AsyncGenerator[_Stored]:
         """Yield all rows that can overlap the new ranges. Uses one scan, unless too many rows lie between them."""
-        async for other in self._near(ordered[0], None, own, doubtful, run):
+        async for other in self._candidates_for_row(ordered[0], None, own, doubtful, run):
             yield other
-        left = len(ordered) * OTHERS_EACH
+        budget = len(ordered) * OTHERS_EACH
         async with aclosing(run.transaction.scan_spans(self._spans(ordered[-1], ordered[0]))) as chunks:
             async for chunk in chunks:
-                left -= len(chunk)
-                if left < 0:
+                budget -= len(chunk)
+                if budget < 0:
                     break
-                for some in portions([pair for pair in chunk if pair[0] not in own], READ_AT_ONCE):
-                    for other in await self._read(some, run):
+                for batch in portions([pair for pair in chunk if pair[0] not in own], READ_AT_ONCE):
+                    for other in await self._read(batch, run):
                         yield other
-        for previous, new in pairwise(ordered if left < 0 else ()):
+        for previous, new in pairwise(ordered if budget < 0 else ()):
             yield_point()
-            async for other in self._near(new, previous, own, doubtful, run):
+            async for other in self._candidates_for_row(new, previous, own, doubtful, run):
                 yield other
 
-    async def _near(
+    async def _candidates_for_row(
         self, new: NewRow, since: NewRow | None, skipped: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> AsyncGenerator[_Stored]:
         """Yield the stored rows that can conflict with a new row.
@@ -307,11 +307,11 @@ class Exclusion(GuardedIndex):
         step = 1 if self._comparison.in_order else READ_AT_ONCE
         async with aclosing(run.transaction.scan(*span, reverse=self._comparison.in_order)) as chunks:
             async for chunk in chunks:
-                left = [pair for pair in chunk if pair[0] not in skipped]
-                while left:
-                    for other in await self._read(left[:step], run):
+                remaining = [pair for pair in chunk if pair[0] not in skipped]
+                while remaining:
+                    for other in await self._read(remaining[:step], run):
                         yield other
-                    left, step = left[step:], min(2 * step, READ_AT_ONCE)
+                    remaining, step = remaining[step:], min(2 * step, READ_AT_ONCE)
 
     async def _read(self, entries: Sequence[tuple[bytes, bytes]], run: Run) -> list[_Stored]:
         """Fetch the rows of some entries, skipping rows with a NULL, which never conflict."""

@@ -16,7 +16,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.calls.locks import Wish
-from shardforge.sql.execute.constraints.details import about_key, current_viewer
+from shardforge.sql.execute.constraints.details import current_viewer, key_detail
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
@@ -131,10 +131,10 @@ class _Reference:
     def _first_keys(self, due: Sequence[Referring], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
         return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])), user)
 
-    def _keys_of(self, wanted: Collection[Values], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        wish = REFERENCED_ROW if self._keys.primary else REFERENCED_ENTRY
-        keys = (self._key_of(values, user) for values in each(wanted))
-        return ((key, wish) for key in keys if key is not None)
+    def _keys_of(self, key_values: Collection[Values], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
+        lock_request = REFERENCED_ROW if self._keys.primary else REFERENCED_ENTRY
+        keys = (self._key_of(values, user) for values in each(key_values))
+        return ((key, lock_request) for key in keys if key is not None)
 
     def _key_of(self, values: Values, user: HasCatalog) -> bytes | None:
         return None if None in values else self._keys.of(self._to_target(values), user)
@@ -142,10 +142,10 @@ class _Reference:
     def expect(self, task: Task, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Queue a check for the rows that are new or whose foreign key values have changed."""
         deferred = run.exec.deferral.deferred(self.key)
-        due = run.spools.of(self._due(changes, run, deferred=deferred))
+        due = run.spools.of(self._rows_to_check(changes, run, deferred=deferred))
         run.queue(task, due, alone=alone or deferred)
 
-    def _due(self, changes: Sequence[Changed], run: Run, *, deferred: bool) -> Iterator[Referring]:
+    def _rows_to_check(self, changes: Sequence[Changed], run: Run, *, deferred: bool) -> Iterator[Referring]:
         for key, old, new in each(changes):
             assert new is not None, "the row is there"
             values = tuple(self._pick(new))
@@ -177,14 +177,14 @@ class _Reference:
         if len(due) == 1 and self._try_lock(due[0][:-1], run):
             return
         present: set[Values] = set()
-        for some in portions(due, REFERENCED_MAX):
-            wanted: dict[Values, list[bytes]] = {}
-            for item in each(some):
+        for batch in portions(due, REFERENCED_MAX):
+            row_keys_by_value: dict[Values, list[bytes]] = {}
+            for item in each(batch):
                 if (values := item[:-1]) not in present:
-                    wanted.setdefault(values, []).append(item[-1])
+                    row_keys_by_value.setdefault(values, []).append(item[-1])
             if len(present) > PRESENT_MAX:
                 present.clear()
-            present.update(await self._lock(wanted, run))
+            present.update(await self._lock(row_keys_by_value, run))
 
     async def _lock(self, wanted: Wanted, run: Run) -> Collection[Values]:
         """Like `_check_now`, for one batch. Returns the values whose rows were locked."""
@@ -202,13 +202,13 @@ class _Reference:
         # locks.
         for policy in (WaitPolicy.REQUIRED, WaitPolicy.FOUND):
             keys = Pile(key for _, key in each(found))
-            held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
-            for (values, _), lock in zip(each(found), held, strict=False):
+            locks = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
+            for (values, _), lock in zip(each(found), locks, strict=False):
                 if lock.value is None:
                     await self._refuse(values, wanted[values], run)
                 else:
                     present.append(values)
-            if not (found := found[len(held) :]):
+            if not (found := found[len(locks) :]):
                 break
         return present
 
@@ -230,8 +230,8 @@ class _Reference:
     async def _refuse(self, values: Values, row_keys: Sequence[bytes], run: Run) -> None:
         """Raise 23503 for values with no referenced row, unless the referencing rows were since deleted or changed."""
         if self.key.validated or run.exec.deferral.deferred(self.key):
-            for some in parts(row_keys):
-                stored = [data for data in await run.transaction.get_many(some) if data is not None]
+            for batch in parts(row_keys):
+                stored = [data for data in await run.transaction.get_many(batch) if data is not None]
                 if any(self._refers(data, values) for data in stored):
                     break
             else:
@@ -239,8 +239,8 @@ class _Reference:
         table = self._change.table
         detail = "MATCH FULL does not allow mixing of null and nonnull key values."
         if None not in values:
-            shown = current_viewer(run.eval).key(table, self.key.columns, values)
-            detail = about_key(shown, f'is not present in table "{self._target.name}"')
+            key_text = current_viewer(run.eval).key(table, self.key.columns, values)
+            detail = key_detail(key_text, f'is not present in table "{self._target.name}"')
         raise QueryError(
             f'insert or update on table "{table.name}" violates foreign key constraint "{self.key.name}"',
             "23503",

@@ -26,12 +26,12 @@ from shardforge import limits
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.shard.locks.claims import ANY_VALUE, claimed_value
-from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace, equality_positions, guard_of
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.storage.rows.rowcodec import RowCodec
-from shardforge.txn.claims import Claims, is_staying, release, wait_for
+from shardforge.txn.claims import Claims, entry_persists, release, wait_for
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.read_views import PresentView
 
@@ -81,12 +81,12 @@ class GuardedIndex(ABC):
         self._change = change
         self._writer = writer
         self._entries = entries
-        index, places = entries.index, range(len(entries.types))
+        index, positions = entries.index, range(len(entries.types))
         self._guard = IndexSpace(change.table, guard_of(index))
-        self._equal: Sequence[int] = equal_places(index) if index.exclusion else places
-        self._claimed = [place for place in places if place not in self._equal]
+        self._equal: Sequence[int] = equality_positions(index) if index.exclusion else positions
+        self._claimed = [position for position in positions if position not in self._equal]
         """The columns whose values are stored in a claim. The guard encodes the others."""
-        self._codec = RowCodec([[(place, entries.types[place]) for place in self._claimed]])
+        self._codec = RowCodec([[(position, entries.types[position]) for position in self._claimed]])
 
     @abstractmethod
     def exclude(self, one: Values, other: Values, run: Run) -> bool:
@@ -128,11 +128,11 @@ class GuardedIndex(ABC):
                 break
             # PostgreSQL checks a non-deferrable constraint row by row, so earlier rows keep their claims.
             passed = obstacle.new.place if claims.are_exact and not self._entries.index.deferrable else 0
-            kept = {guard: sum(new.place < passed for new in group) for guard, group in each(groups.items())}
-            await claims.give_back(kept)
+            claims_to_keep = {guard: sum(new.place < passed for new in group) for guard, group in each(groups.items())}
+            await claims.give_back(claims_to_keep)
             if isinstance(obstacle, Conflict):
                 if transaction.isolation is Isolation.SERIALIZABLE:
-                    await _read_in_snapshot(obstacle.entry, run)
+                    await _require_in_snapshot(obstacle.entry, run)
                 return obstacle
             provisional = run.exec.deferral.early_checks().provisional
             release(transaction, provisional)
@@ -162,16 +162,16 @@ class GuardedIndex(ABC):
 
     def _grouped(self, rows: Sequence[tuple[bytes, Row]], run: Run) -> Groups:
         groups: Groups = {}
-        for place, (entry, row) in enumerate(each(rows)):
+        for position, (entry, row) in enumerate(each(rows)):
             values = self._entries.values(row, run)
             guard = self._guard.unique_key([values[at] for at in self._equal], self._entries.shard(row))
-            groups.setdefault(guard, []).append(NewRow(place, entry, values, row))
+            groups.setdefault(guard, []).append(NewRow(position, entry, values, row))
         return groups
 
     def _values_to_claim(self, groups: Groups) -> dict[bytes, list[bytes]]:
-        encode, places = self._codec.encode, self._claimed
+        encode, positions = self._codec.encode, self._claimed
         return {
-            guard: [encode([new.values[at] for at in places]) for new in each(group)]
+            guard: [encode([new.values[at] for at in positions]) for new in each(group)]
             for guard, group in each(groups.items())
         }
 
@@ -189,7 +189,7 @@ class GuardedIndex(ABC):
                 if found is not None and (first is None or found.new.place < first.new.place):
                     first = found
         if isinstance(first, Conflict) and not await transaction.changed_among([first.entry]):
-            return first if await is_staying(transaction, first.entry) else Blocked(first.new, first.entry)
+            return first if await entry_persists(transaction, first.entry) else Blocked(first.new, first.entry)
         return first
 
     async def _obstacle_in(
@@ -208,8 +208,8 @@ class GuardedIndex(ABC):
             value, values = claimed_value(key), list(group[0].values)
             if value == ANY_VALUE or len(group) * len(rivals) > PAIRS_MAX:
                 return Blocked(group[0], key)
-            for place, shown in zip(self._claimed, self._codec.decode(value), strict=True):
-                values[place] = shown
+            for position, claimed_part in zip(self._claimed, self._codec.decode(value), strict=True):
+                values[position] = claimed_part
             claimed.append((key, values))
         for new in group:
             yield_point()
@@ -233,14 +233,14 @@ async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Confli
             for claims in taken:
                 await claims.give_back({})
             if isinstance(obstacle, Conflict) and transaction.isolation is not Isolation.READ_COMMITTED:
-                await _read_in_snapshot(obstacle.entry, run)
+                await _require_in_snapshot(obstacle.entry, run)
             return obstacle
     for claims in taken:
         claims.keep()
     return None
 
 
-async def _read_in_snapshot(entry: bytes, run: Run) -> None:
+async def _require_in_snapshot(entry: bytes, run: Run) -> None:
     """Record a read of this entry, since the conflict reveals its row. Raises 40001 if the snapshot lacks the entry."""
     if await run.transaction.get(entry) is None:
         raise serialization_failure()

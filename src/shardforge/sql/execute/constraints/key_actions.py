@@ -21,7 +21,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.privileges import Need
-from shardforge.sql.execute.constraints.details import about_key, current_viewer
+from shardforge.sql.execute.constraints.details import current_viewer, key_detail
 from shardforge.sql.execute.constraints.foreign_keys import redefined
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
@@ -84,7 +84,7 @@ class Incoming:
     async def _work(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         current = self if run.redefined is None else self._redefined(run)
         if current is not None:
-            await (current._refuse if action in "ar" else current._act)(action, lost, run)
+            await (current._refuse if action in "ar" else current._apply_action)(action, lost, run)
 
     def _redefined(self, run: Run) -> Incoming | None:
         """Return this foreign key as it is after the transaction's own DDL, or None if it was dropped."""
@@ -108,20 +108,20 @@ class Incoming:
             return None
         return Lost(values, replacement)
 
-    def acts_on_each(self, changes: Sequence[Changed], run: Run, *, between_triggers: bool) -> bool:
+    def runs_row_by_row(self, changes: Sequence[Changed], run: Run, *, between_triggers: bool) -> bool:
         """Whether to run the action row by row. `between_triggers` means that the table has AFTER row triggers.
 
         Returns False if one row has taken over another row's key, because the rows that reference that key would be
         changed twice.
         """
-        is_seen = between_triggers or self.child.has_before(DELETE) or self.child.has_before(UPDATE)
-        if not is_seen and len(changes) > SCANS_MAX and any(source.reads_all for source, _ in self._sources):
+        order_is_visible = between_triggers or self.child.has_before(DELETE) or self.child.has_before(UPDATE)
+        if not order_is_visible and len(changes) > SCANS_MAX and any(source.reads_all for source, _ in self._sources):
             return False
         lost = run.spools.of(item for item in map(self._lost, each(changes)) if item and item.replacement is not None)
-        gone = KeySet(run.spools)
-        gone.update(self._types.identity(item.values) for item in lost)
-        taken = ([self._types.identity(item.replacement or ()) for item in each(some)] for some in portions(lost))
-        return all(len(gone.absent(some)) == len(some) for some in taken)
+        removed_keys = KeySet(run.spools)
+        removed_keys.update(self._types.identity(item.values) for item in lost)
+        taken = ([self._types.identity(item.replacement or ()) for item in each(batch)] for batch in portions(lost))
+        return all(len(removed_keys.absent(batch)) == len(batch) for batch in taken)
 
     def lose(self, changes: Sequence[Changed], run: Run) -> None:
         """Queue the foreign key's action for these rows, which must be all updated or all deleted."""
@@ -136,7 +136,7 @@ class Incoming:
             rows = await source.locked(keys, run, strength)
             if part is None:
                 return rows
-            found = run.spools.extended(found, ((place, key, part.up(row)) for place, key, row in rows))
+            found = run.spools.extended(found, ((key_index, key, part.up(row)) for key_index, key, row in rows))
         return found
 
     # ---- NO ACTION and RESTRICT ------------------------------------------------------------------
@@ -148,12 +148,12 @@ class Incoming:
         """
         for group in run.spools.groups(lost, NO_LIMIT):
             if referring := await self._referring(group, run, LockStrength.KEY_SHARE):
-                referred = key_set(place for place, _, _ in referring)
-                for place, (values, _) in enumerate(each(group)):
-                    if place in referred and (action == "r" or not await self._present(values, run)):
-                        raise self._still_referenced(values, run)
+                referred = key_set(key_index for key_index, _, _ in referring)
+                for key_index, (values, _) in enumerate(each(group)):
+                    if key_index in referred and (action == "r" or not await self._key_exists(values, run)):
+                        raise self._still_referenced_error(values, run)
 
-    async def _present(self, values: Values, run: Run) -> bool:
+    async def _key_exists(self, values: Values, run: Run) -> bool:
         """Whether the referenced table has a row with this key again."""
         key = self._referenced.of(values, run.exec.session)
         if key is None:
@@ -162,14 +162,14 @@ class Incoming:
         [held] = await run.transaction.lock([key], LockStrength.KEY_SHARE, WaitPolicy.FOUND, are_entries=is_entry)
         return held.value is not None
 
-    def _still_referenced(self, values: Values, run: Run) -> QueryError:
+    def _still_referenced_error(self, values: Values, run: Run) -> QueryError:
         parent, child = self._change.table, self.child
         shown = current_viewer(run.eval).key(parent, self.key.target_columns, values)
         return QueryError(
             f'update or delete on table "{parent.name}" violates foreign key constraint "{self.key.name}"'
             f' on table "{child.table.name}"',
             "23503",
-            detail=about_key(shown, f'is still referenced from table "{child.table.name}"'),
+            detail=key_detail(shown, f'is still referenced from table "{child.table.name}"'),
             schema=child.change.schema,
             table=child.table.name,
             constraint=self.key.name,
@@ -177,7 +177,7 @@ class Incoming:
 
     # ---- CASCADE, SET NULL and SET DEFAULT -------------------------------------------------------
 
-    async def _act(self, action: str, lost: Sequence[Lost], run: Run) -> None:
+    async def _apply_action(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         child, key, deleted = self.child, self.key, lost[0].replacement is None
         columns = frozenset(key.delete_columns if deleted and key.delete_columns else key.columns)
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
@@ -192,8 +192,8 @@ class Incoming:
             changes: Sequence[Changed] = []
             # Collect all changes before applying any, or a row's new value could match a key in a later group.
             for group in run.spools.groups(lost, NO_LIMIT):
-                made = self._changes(await self._referring(group, run, strength), group, action, columns, run)
-                changes = run.spools.extended(changes, made)
+                group_changes = self._changes(await self._referring(group, run, strength), group, action, columns, run)
+                changes = run.spools.extended(changes, group_changes)
             await modifier.many(changes, run)
             await modifier.end(run)
         if action == "d":  # the default can be the very key that was removed
@@ -208,14 +208,14 @@ class Incoming:
             yield from (Changed(row_key, row, None) for _, row_key, row in referring)
             return
         position = self.child.writer.position
-        places = [(number, position[attnum]) for number, attnum in enumerate(self.key.columns) if attnum in columns]
-        for which, row_key, row in referring:
+        offsets = [(number, position[attnum]) for number, attnum in enumerate(self.key.columns) if attnum in columns]
+        for key_index, row_key, row in referring:
             values = list(row)
-            new_key = self._types.assigned(group[which].replacement or ()) if action == "c" else None
-            for number, place in places:
+            new_key = self._types.assigned(group[key_index].replacement or ()) if action == "c" else None
+            for number, offset in offsets:
                 default = self._defaults[number] if action == "d" else None
                 if new_key is not None:
-                    values[place] = new_key[number]
+                    values[offset] = new_key[number]
                 else:
-                    values[place] = None if default is None else default((), run)
+                    values[offset] = None if default is None else default((), run)
             yield Changed(row_key, row, tuple(values))

@@ -44,12 +44,12 @@ def check_comparable(source: Table, key: ForeignKey, target: Table) -> None:
 
 
 def _check_pair(name: str, column: Column, target: Column) -> None:
-    own, theirs = column.type_oid, target.type_oid
-    pair = {own, theirs}
-    if len(pair) == 1 or pair <= _INTEGERS or pair <= _STRINGS or (own in _INTEGERS and theirs == oids.NUMERIC):
+    own, target_type = column.type_oid, target.type_oid
+    pair = {own, target_type}
+    if len(pair) == 1 or pair <= _INTEGERS or pair <= _STRINGS or (own in _INTEGERS and target_type == oids.NUMERIC):
         return
-    shown = [format_type(oid, None) for oid in (own, theirs)]
-    narrowing = (own == oids.NUMERIC and theirs in _INTEGERS) or (own in _FLOATS and theirs not in _FLOATS)
+    shown = [format_type(oid, None) for oid in (own, target_type)]
+    narrowing = (own == oids.NUMERIC and target_type in _INTEGERS) or (own in _FLOATS and target_type not in _FLOATS)
     if any(pair <= family for family in _FAMILIES) and not narrowing:
         raise unsupported(f'foreign key constraint "{name}" between columns of types {shown[0]} and {shown[1]}')
     raise QueryError(
@@ -63,25 +63,25 @@ def _unpadded(value: str) -> str:
     return value.rstrip(" ")
 
 
-def _to_target(own: int, theirs: int) -> Convert | None:
-    if own == oids.BPCHAR and theirs in _TEXTS:
+def _to_target(source_type: int, target_type: int) -> Convert | None:
+    if source_type == oids.BPCHAR and target_type in _TEXTS:
         return _unpadded
-    if own in _INTEGERS and theirs == oids.NUMERIC:
+    if source_type in _INTEGERS and target_type == oids.NUMERIC:
         return Decimal
     return None
 
 
-def _assigned(theirs: int, column: Column) -> Convert | None:
+def _assigned(target_type: int, column: Column) -> Convert | None:
     """Return the conversion that stores a value of the referenced column in the referencing column."""
     length = coercion(column.type_oid, column.typmod, explicit=False) if column.typmod >= 0 else None
-    if theirs == oids.BPCHAR and column.type_oid in _TEXTS:
+    if target_type == oids.BPCHAR and column.type_oid in _TEXTS:
         return _unpadded if length is None else lambda value: length(_unpadded(value))
-    if theirs == oids.NUMERIC and column.type_oid in _INTEGERS:
+    if target_type == oids.NUMERIC and column.type_oid in _INTEGERS:
         return lambda value: int(value.to_integral_value())
-    return length if theirs != column.type_oid or column.typmod >= 0 else None
+    return length if target_type != column.type_oid or column.typmod >= 0 else None
 
 
-def _loose_order(target: Table, column: Column) -> str:
+def _nondeterministic_order(target: Table, column: Column) -> str:
     """Return the order under which a referenced column's nondeterministic collation defines equality.
 
     Returns "" for a deterministic collation, where the type's own equality applies.
@@ -124,24 +124,24 @@ class KeyTypes:
     """The conversions between the referencing and referenced column types of one foreign key."""
 
     def __init__(self, source: Table, key: ForeignKey, target: Table) -> None:
-        own = [column_of(source, attnum) for attnum in key.columns]
-        others = [column_of(target, attnum) for attnum in key.target_columns]
-        pairs = [(column, other.type_oid) for column, other in zip(own, others, strict=True)]
+        source_columns = [column_of(source, attnum) for attnum in key.columns]
+        target_columns = [column_of(target, attnum) for attnum in key.target_columns]
+        pairs = [(column, other.type_oid) for column, other in zip(source_columns, target_columns, strict=True)]
         self.to_target = _each([_to_target(column.type_oid, oid) for column, oid in pairs])
         """Converts a referencing row's values to the types of the referenced columns."""
         self.assigned = _each([_assigned(oid, column) for column, oid in pairs])
         """Converts a referenced row's values to the form stored in a referencing row."""
-        orders = [_loose_order(target, column) for column in others]
+        orders = [_nondeterministic_order(target, column) for column in target_columns]
         older = _older_citexts(target, key)
         self.identity = _each(
-            [_identity(one, order, is_older=one.id in older) for one, order in zip(others, orders, strict=True)]
+            [_identity(one, order, is_older=one.id in older) for one, order in zip(target_columns, orders, strict=True)]
         )
         """Normalizes referenced values, so that values which are equal in SQL are equal in Python."""
         self.searchable = not any(column.type_oid in _TEXTS and oid == oids.BPCHAR for column, oid in pairs)
         """Whether referencing values can be found by exact match. False if they can differ in trailing blanks."""
         self._collations = dict(zip(key.columns, orders, strict=True))
         self._source = source
-        self._is_renewed = any(other.type_oid == oids.CITEXT and other.id not in older for other in others)
+        self._folds_dotted_i = any(other.type_oid == oids.CITEXT and other.id not in older for other in target_columns)
         """Whether a referenced citext column treats U+0130 (dotted capital I) as equal to i.
 
         An index of the older format distinguishes them, so a lookup in it could miss a referencing row.
@@ -150,10 +150,10 @@ class KeyTypes:
 
     def searches(self, index: Index) -> bool:
         """Whether an index on the referencing columns finds all rows that reference a key."""
-        if self._is_renewed and has_older_entries(self._source, index):
+        if self._folds_dotted_i and has_older_entries(self._source, index):
             return False
-        kept = {part.column_id: part.recorded_sort_keys for part in index.columns}
-        return self.searchable and all(kept[attnum] == wanted for attnum, wanted in self._collations.items())
+        index_orders = {part.column_id: part.recorded_sort_keys for part in index.columns}
+        return self.searchable and all(index_orders[attnum] == order for attnum, order in self._collations.items())
 
     def sought(self, values: Values) -> Values | None:
         """Convert referenced values for a lookup on the referencing columns. Returns None if no row can match."""

@@ -19,10 +19,10 @@ class ReferencedKeys:
 
     def __init__(self, referenced: Referenced) -> None:
         self._referenced = referenced
-        self._known: dict[int, ReferencedKeys] = {}
+        self._by_partition: dict[int, ReferencedKeys] = {}
         space = IndexSpace(referenced.target, referenced.index)
         self._encode = space.unique_key
-        order = {attnum: place for place, attnum in enumerate(referenced.key.target_columns)}
+        order = {attnum: position for position, attnum in enumerate(referenced.key.target_columns)}
         self._order = [order[part.column_id] for part in referenced.index.columns]
         columns = [column_of(referenced.target, part.column_id) for part in referenced.index.columns]
         orders = [part.recorded_sort_keys for part in referenced.index.columns]
@@ -40,16 +40,16 @@ class ReferencedKeys:
         """
         parts = self._referenced.parts
         if parts is None:
-            own = [values[place] for place in self._order]
+            key_values = [values[position] for position in self._order]
             if self._keyed is not None:
-                own = self._keyed(own)
-            return self._encode(own, [values[place] for place in self._shard])
-        catalog, oid = user.catalog, parts.map.find([values[place] for place in parts.places])
+                key_values = self._keyed(key_values)
+            return self._encode(key_values, [values[position] for position in self._shard])
+        catalog, oid = user.catalog, parts.map.find([values[position] for position in parts.places])
         partition = None if oid is None else catalog.table_by_id(oid)
         if partition is None:
             return None
-        known = self._known.get(partition.id)
-        if known is None or known._referenced.target is not partition:
-            known = ReferencedKeys(referenced_partition(catalog, self._referenced, partition))
-            self._known[partition.id] = known
-        return known.of(values, user)
+        partition_keys = self._by_partition.get(partition.id)
+        if partition_keys is None or partition_keys._referenced.target is not partition:
+            partition_keys = ReferencedKeys(referenced_partition(catalog, self._referenced, partition))
+            self._by_partition[partition.id] = partition_keys
+        return partition_keys.of(values, user)

@@ -45,32 +45,32 @@ class ReferringRows:
 
     async def locked(self, keys: Sequence[Values], run: Run, strength: LockStrength) -> Sequence[Found]:
         """Lock and return every row that references one of the keys."""
-        wanted = table_for(len(keys))
-        wanted.update((self._types.identity(key), place) for place, key in enumerate(each(keys)))
+        key_indexes = table_for(len(keys))
+        key_indexes.update((self._types.identity(key), position) for position, key in enumerate(each(keys)))
         while True:
-            candidates = await self._candidates(keys, wanted, run)
+            candidates = await self._candidates(keys, key_indexes, run)
             if run.transaction.isolation is not Isolation.READ_COMMITTED:
-                both = chain(portions(candidates), portions(await self._newest(keys, wanted, run)))
+                both = chain(portions(candidates), portions(await self._newest(keys, key_indexes, run)))
                 candidates = run.spools.of(chain.from_iterable(map(KeySet(run.spools).fresh, both)))
-            found = await self._lock(candidates, wanted, run, strength)
+            found = await self._lock(candidates, key_indexes, run, strength)
             if found is not None:
                 return found
             run.transaction.begin_statement()
 
     async def _lock(
-        self, candidates: Sequence[bytes], wanted: Mapping[Any, int], run: Run, strength: LockStrength
+        self, candidates: Sequence[bytes], key_indexes: Mapping[Any, int], run: Run, strength: LockStrength
     ) -> Sequence[Found] | None:
         """Lock the candidates. Returns None if one has changed, but still locks them all so that a retry progresses."""
         found: Sequence[Found] = []
         changed = False
-        for some in portions(candidates, BATCH_ROWS):
+        for batch in portions(candidates, BATCH_ROWS):
             referring: list[Found] = []
-            for lock in each(await run.transaction.lock(some, strength, WaitPolicy.FOUND)):
+            for lock in each(await run.transaction.lock(batch, strength, WaitPolicy.FOUND)):
                 changed = changed or lock.changed
                 if lock.value is not None and not changed:
                     row = self._writer.decode(lock.value)
-                    if (place := wanted.get(self._referred(row))) is not None:
-                        referring.append((place, lock.key, row))
+                    if (position := key_indexes.get(self._referred(row))) is not None:
+                        referring.append((position, lock.key, row))
             found = run.spools.extended(found, referring)
         return None if changed else found
 
@@ -89,7 +89,7 @@ class ReferringRows:
             run.reader = own
             await reader.rollback()
 
-    async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> Sequence[bytes]:
+    async def _candidates(self, keys: Sequence[Values], key_indexes: Container[Any], run: Run) -> Sequence[bytes]:
         """Return the row keys of the rows that reference one of the keys."""
         found: Sequence[bytes] = []
         index, writer = self._index, self._writer
@@ -99,27 +99,27 @@ class ReferringRows:
             with closing(run.transaction.open_scan(spans, reverse=False, remote_filter=sieve)) as scan:
                 while (chunk := await scan.next(BATCH_ROWS)) is not None:
                     if index is not None:
-                        some = [key if index.primary else value for key, value in chunk]
+                        batch = [key if index.primary else value for key, value in chunk]
                     else:
                         own = (pair for pair in each(chunk) if owns is None or owns(pair[0]))
-                        some = [key for key, value in own if self._referred(writer.decode(value)) in wanted]
-                    found = run.spools.extended(found, some)
+                        batch = [key for key, value in own if self._referred(writer.decode(value)) in key_indexes]
+                    found = run.spools.extended(found, batch)
         return found
 
     def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:
         """Yield the index spans that contain the entries for the keys, in batches of one scan each."""
         space = space_of(self._writer.table, index)
-        order = {attnum: place for place, attnum in enumerate(self._key.columns)}
+        order = {attnum: position for position, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]
         leading = [order[part.column_id] for part in columns]
-        kept, types = [part.recorded_sort_keys for part in columns], [part.type_oid for part in columns]
-        keyed = keys_in(kept, types) if any(kept) else None
+        orders, types = [part.recorded_sort_keys for part in columns], [part.type_oid for part in columns]
+        keyed = keys_in(orders, types) if any(orders) else None
         spans: list[Bounds] = []
         for item in each(keys):
             sought = self._types.sought(item)
             if sought is None:
                 continue
-            values = [sought[place] for place in leading]
+            values = [sought[position] for position in leading]
             if keyed is not None:
                 values = keyed(values)
             spans += space.spans(values, shard=[sought[order[attnum]] for attnum in space.shard_key] or None)
@@ -132,11 +132,11 @@ class ReferringRows:
 
 def _index_on(source: Table, key: ForeignKey) -> Index | None:
     """Return an index whose leading columns are the foreign key's, in any order."""
-    wanted = set(key.columns)
+    key_columns = set(key.columns)
     shard = set(source.sharding.shard_key)
     for index in source.indexes:
-        leading = {part.column_id for part in index.columns[: len(wanted)]}
+        leading = {part.column_id for part in index.columns[: len(key_columns)]}
         usable = index.state == "public" and index.predicate is None and not index.inverted and index.is_usable
-        if usable and leading == wanted and shard <= wanted:
+        if usable and leading == key_columns and shard <= key_columns:
             return index
     return None

@@ -48,7 +48,7 @@ class RowTests:
     """The policy or check option tests for one kind of row, with the given `layout`."""
 
     def __init__(self, tests: nodes.RowTests, layout: Mapping[ColumnId, int], compiler: Compiler, shown: Shown) -> None:
-        self._shown = shown
+        self._format_row = shown
         self._tests = tests.tests
         self._values = RowValues(tests.values, layout, compiler)
 
@@ -59,7 +59,7 @@ class RowTests:
             for test, value in zip(self._tests, values, strict=True):
                 if value is not True:
                     run.failed = offset
-                    detail = self._shown(row, run) if test.sqlstate == "44000" else ""
+                    detail = self._format_row(row, run) if test.sqlstate == "44000" else ""
                     raise QueryError(test.message, test.sqlstate, detail=detail)
 
 

@@ -64,7 +64,7 @@ class _Arbiters:
             self.strength = target.strength_for(assigned if partition is None else partition.columns(assigned))
         self._row_wish, self._entry_wish = proposal(self.strength), proposal(self.strength, is_entry=True)
         own: dict[int, Index] = {
-            index.id: index if partition is None else _part_of(index, partition) for index in clause.arbiters
+            index.id: index if partition is None else _partition_index(index, partition) for index in clause.arbiters
         }
         indexes = list(own.values()) or [one for one in target.table.indexes if one.admits_once or one.exclusion]
         self._deferrable = next((index for index in indexes if index.deferrable), None)
@@ -88,7 +88,7 @@ class _Arbiters:
         """Return the keys that must be vacant for a proposed row. Its row key comes first, if that is an arbiter."""
         row = self._own(row)
         found = {self._target.writer.row_key(row): self._row_wish} if self._primary else {}
-        for index in self._meant(run) if self._assumed else self._indexes:
+        for index in self._selected_arbiters(run) if self._assumed else self._indexes:
             # This raises for a stale index, in which the key could be another row's.
             for entry in index.entries(row, run):
                 if entry.unique:
@@ -97,9 +97,9 @@ class _Arbiters:
 
     def existing(self, keys: Proposal, taken: Mapping[bytes, bytes]) -> bytes | None:
         """Return the row key of the existing row that holds one of a proposed row's keys, if any."""
-        for place, key in enumerate(keys):
+        for position, key in enumerate(keys):
             if key in taken:
-                return key if self._primary and not place else taken[key]
+                return key if self._primary and not position else taken[key]
         return None
 
     async def meet(self, keys: Proposal, run: Run) -> bytes | None:
@@ -107,11 +107,11 @@ class _Arbiters:
         met = await meet(run.transaction, keys, self.strength)
         return None if met is None or met.value is None else self.existing(keys, {met.key: met.value})
 
-    async def meet_all(self, wanted: Sequence[Proposal], run: Run) -> dict[bytes, bytes] | None:
+    async def lock_all_proposals(self, proposals: Sequence[Proposal], run: Run) -> dict[bytes, bytes] | None:
         """Lock the keys of many rows and return the values of the occupied ones, or None if each row needs `meet`."""
         if self.strength is not LockStrength.KEY_SHARE and self._primary + len(self._indexes) > 1:
             return None
-        keys = list(dict.fromkeys([key for own in wanted for key in own]))
+        keys = list(dict.fromkeys([key for row_proposal in proposals for key in row_proposal]))
         held = await run.transaction.lock(keys, self.strength, WaitPolicy.PROPOSE, are_entries=not self._primary)
         return {lock.key: lock.value for lock in held if lock.value is not None}
 
@@ -158,7 +158,7 @@ class _Arbiters:
     def _own(self, row: Row) -> Row:
         return row if self.partition is None else self.partition.down(row)
 
-    def _meant(self, run: Run) -> list[IndexWriter]:
+    def _selected_arbiters(self, run: Run) -> list[IndexWriter]:
         """Return the arbiters, keeping a partial index only if the parameters select it.
 
         Raises 42P10 if none is left.
@@ -173,7 +173,7 @@ class _Arbiters:
         return found
 
 
-def _part_of(index: Index, partition: Partition) -> Index:
+def _partition_index(index: Index, partition: Partition) -> Index:
     """Return the partition's index that belongs to an index of the target table, at any depth. Can raise 42P10."""
     for table in partition.path:
         parts = [own for own in table.indexes if own.parent == index.id]
@@ -209,7 +209,7 @@ class Conflict:
         self._where = None if node.where is None else RowValues(node.where, layout, compiler)
         self._values = None if node.assigned is None else RowValues(node.assigned, layout, compiler)
         self._visible = tests_of(node.visible, layout, compiler, target.rules.shown)
-        self._met = tests_of(node.met, layout, compiler, target.rules.shown)
+        self._conflict_row_tests = tests_of(node.met, layout, compiler, target.rules.shown)
         self.updater: Updater | None = None
         """The updater for DO UPDATE, or None for DO NOTHING."""
         if clause.assignments is not None:
@@ -248,19 +248,19 @@ class Conflict:
         """Process the proposed rows. Return (stored row, `_beside` values) for each one that inserted or updated."""
         if isinstance(self._target, PartitionedTarget):  # needed to find an existing row's xmin in its partition
             run.memo[PartitionedTarget, self._target.table.id] = self._target
-        found = [self._arbiters_of(row, run) for row in rows]
-        wanted = [arbiters.proposal(row, run) for arbiters, row in zip(found, rows, strict=True)]
+        row_arbiters = [self._arbiters_of(row, run) for row in rows]
+        proposals = [arbiters.proposal(row, run) for arbiters, row in zip(row_arbiters, rows, strict=True)]
         transaction = run.transaction
         await transaction.escalate_if_due()
         try:
-            referenced = {} if locks is None else await locks.ask_proposed(rows, wanted, run)
-            done = await self._carry_out(rows, found, wanted, run)
-            if locks is not None and len(done) == len(rows) and all(old is None for _, _, old in done):
+            referenced = {} if locks is None else await locks.ask_proposed(rows, proposals, run)
+            stored = await self._carry_out(rows, row_arbiters, proposals, run)
+            if locks is not None and len(stored) == len(rows) and all(old is None for _, _, old in stored):
                 await keep_referenced(transaction, referenced)  # otherwise the foreign key checks take their own locks
         finally:
             transaction.row_locks.drop_ahead()
         await transaction.settle_locks()
-        return [(row, self._beside(sources[offset], old)) for offset, row, old in done]
+        return [(row, self._beside(sources[offset], old)) for offset, row, old in stored]
 
     async def _carry_out(
         self, rows: Sequence[Row], found: Sequence[_Arbiters], wanted: Sequence[Proposal], run: Run
@@ -271,29 +271,29 @@ class Conflict:
         if updater is not None:
             touched = run.memo.setdefault(self, touched)
         if self._are_apart and len(rows) > ORDERED_ROWS_MAX:
-            stored = await self._together(rows, wanted, touched, run)
+            stored = await self._upsert_batch(rows, wanted, touched, run)
             if stored is not None:
                 return stored
-        done: list[_Stored] = []
+        results: list[_Stored] = []
         ahead = ProposalsAhead(wanted)
-        for offset, (row, arbiters, own) in enumerate(zip(each(rows), found, wanted, strict=True)):
+        for offset, (row, arbiters, row_proposal) in enumerate(zip(each(rows), found, wanted, strict=True)):
             if not run.exec.coordinator.is_alone:
                 await ahead.reach(offset, run)
-            is_new, existing = await arbiters.admit(row, own, run)
+            is_new, existing = await arbiters.admit(row, row_proposal, run)
             if is_new:
                 arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run, numbered=self._numbered))
-                done.append((offset, row, None))
+                results.append((offset, row, None))
             elif updater is not None and existing is not None:
                 if existing in touched or existing in (run.written or ()):
                     raise _affected_twice()
                 old, updated = await self._update(updater, arbiters, existing, row, run)
                 if updated is not None:
                     touched.add(arbiters.row_key(updated))
-                    done.append((offset, updated, old))
-        return done
+                    results.append((offset, updated, old))
+        return results
 
-    async def _together(
+    async def _upsert_batch(
         self, rows: Sequence[Row], wanted: Sequence[Proposal], touched: KeySet, run: Run
     ) -> list[_Stored] | None:
         """Insert all new rows, and then update the others.
@@ -302,15 +302,15 @@ class Conflict:
         processes the rows one at a time.
         """
         arbiters, updater = self._arbiters_of(rows[0], run), self.updater
-        before = [held for own in each(wanted) if len(own) > 1 for held in held_before(run.transaction, own)]
-        taken = await arbiters.meet_all(wanted, run)
-        if taken is None:
+        prior_locks = [held for own in each(wanted) if len(own) > 1 for held in held_before(run.transaction, own)]
+        occupied = await arbiters.lock_all_proposals(wanted, run)
+        if occupied is None:
             return None
         new: list[int] = []
-        met: dict[bytes, int] = {}
+        conflicting: dict[bytes, int] = {}
         proposed: set[bytes] = set()
         for offset, own in enumerate(wanted):
-            existing = arbiters.existing(own, taken)
+            existing = arbiters.existing(own, occupied)
             if not proposed.isdisjoint(own):
                 if updater is not None:
                     return None
@@ -318,13 +318,13 @@ class Conflict:
                 proposed.update(own)
                 new.append(offset)
             elif updater is not None:
-                if existing in met or existing in touched or existing in (run.written or ()):
+                if existing in conflicting or existing in touched or existing in (run.written or ()):
                     return None
-                met[existing] = offset
-        changes = [] if updater is None else await self._changes(updater, arbiters, met, rows, taken, run)
+                conflicting[existing] = offset
+        changes = [] if updater is None else await self._changes(updater, arbiters, conflicting, rows, occupied, run)
         if changes is None:
             return None
-        withdraw(run.transaction, [held for held in each(before) if held[0] not in proposed])
+        withdraw(run.transaction, [held for held in each(prior_locks) if held[0] not in proposed])
         if new:
             keys = await self._inserter.store([rows[offset] for offset in new], run, numbered=self._numbered)
             touched.update(keys)
@@ -332,7 +332,7 @@ class Conflict:
             await self._target.update(changes, updater.assigned, run)
             touched.update([change.key for change in changes])
         stored: list[_Stored] = [(offset, rows[offset], None) for offset in new]
-        stored += [(met[change.key], change.new or (), change.old) for change in changes]
+        stored += [(conflicting[change.key], change.new or (), change.old) for change in changes]
         return sorted(stored, key=itemgetter(0))
 
     async def _changes(
@@ -346,8 +346,8 @@ class Conflict:
     ) -> list[Changed] | None:
         """Compute the updates of the conflicting rows. Returns None if one fails or changes a unique key."""
         assert self._values is not None, "it is DO UPDATE"
-        named = [key for key in met if key not in taken]  # found through a secondary index entry
-        held = await run.transaction.lock(named, LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
+        unread_keys = [key for key in met if key not in taken]  # found through a secondary index entry
+        held = await run.transaction.lock(unread_keys, LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
         stored = taken | {lock.key: lock.value for lock in held if lock.value is not None}
         hidden = run.transaction.writes.hidden or ()
         if any(key not in stored or key in hidden for key in met):
@@ -357,7 +357,7 @@ class Conflict:
         try:
             if self._where is not None:
                 verdicts = await self._where.of(combined, run)
-                combined = [row for row, (holds,) in zip(combined, verdicts, strict=True) if holds is True]
+                combined = [row for row, (passes,) in zip(combined, verdicts, strict=True) if passes is True]
             assigned = await self._values.of(combined, run)
             new = [self._assign(row[:width], values) for row, values in zip(combined, assigned, strict=True)]
             completed = zip(combined, await updater.completed(new, run), strict=True)
@@ -372,8 +372,8 @@ class Conflict:
 
     def _assign(self, old: Row, assigned: Row) -> Row:
         values = list(old)
-        for place, value in zip(self._places, assigned, strict=True):
-            values[place] = value
+        for position, value in zip(self._places, assigned, strict=True):
+            values[position] = value
         return tuple(values)
 
     async def _update(
@@ -392,11 +392,11 @@ class Conflict:
         if self._visible is not None:
             await self._visible.check(combined, run)
         if self._where is not None:
-            [(holds,)] = await self._where.of(combined, run)
-            if holds is not True:
+            [(passes,)] = await self._where.of(combined, run)
+            if passes is not True:
                 return old, None
-        if self._met is not None:
-            await self._met.check(combined, run)
+        if self._conflict_row_tests is not None:
+            await self._conflict_row_tests.check(combined, run)
         [assigned] = await self._values.of(combined, run)
         return old, await updater.one(Changed(key, old, self._assign(old, assigned)), run)
 

@@ -39,38 +39,38 @@ class CopiedRows:
         self._insert = executable.root
         self._plan = executable.plan.root
         self._context = context
-        self._hides = executable.precautions.reads_snapshot
-        self._whole: Run | None = None
+        self._hides_writes = executable.precautions.reads_snapshot
+        self._shared_run: Run | None = None
         """The run shared by all batches, if queued work must wait for the last batch. None if each has its own run."""
         self._done = 0
         """The number of rows of the current batch that have been processed."""
 
     async def begin(self) -> None:
         """Fire the statement's BEFORE triggers."""
-        if not isinstance(self._insert, Insert) or self._insert.ends_as_whole or self._hides:
-            whole = Run(self._context, ())
-            if self._hides:
-                whole.transaction.writes.hide()
+        if not isinstance(self._insert, Insert) or self._insert.ends_as_whole or self._hides_writes:
+            shared_run = Run(self._context, ())
+            if self._hides_writes:
+                shared_run.transaction.writes.hide()
             with Running(self._context, self._plan):
-                await self._insert.begin(whole)
-            self._whole = whole
+                await self._insert.begin(shared_run)
+            self._shared_run = shared_run
 
     def defaults(self) -> list[tuple[int, Expression, Callable[[], Any]]]:
         """Return the attnum and expression of each default, with a function that evaluates it for one more row."""
         assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
-        run = self._whole or Run(self._context, ())
+        run = self._shared_run or Run(self._context, ())
         return [(attnum, value, partial(function, (), run)) for attnum, value, function in self._insert.defaults()]
 
     async def finish(self) -> None:
         """Run the work that was queued until after the last row."""
-        if self._whole is not None:
+        if self._shared_run is not None:
             with Running(self._context, self._plan):
-                await self._insert.end(self._whole)
-                await self._whole.finish()
+                await self._insert.end(self._shared_run)
+                await self._shared_run.finish()
 
     async def insert(self, rows: Sequence[Row], blame: Blame) -> int:
         """Insert rows that consist of the target columns' values, and return how many were stored."""
-        run, count = self._whole or Run(self._context, ()), 0
+        run, count = self._shared_run or Run(self._context, ()), 0
         with self._blaming(run, blame):
             for portion in portions(rows):
                 with Running(self._context, self._plan):
@@ -83,7 +83,7 @@ class CopiedRows:
     async def insert_encoded(self, encoded: Sequence[Portion], blame: Blame, source: Source | None) -> int:
         """Insert rows that a worker has encoded. If `source` is given, it holds them until the commit."""
         assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
-        run, insertion = self._whole or Run(self._context, ()), EncodedInsert(self._insert.target, source)
+        run, insertion = self._shared_run or Run(self._context, ()), EncodedInsert(self._insert.target, source)
         with self._blaming(run, blame):
             for portion in encoded:
                 await insertion.insert(portion, run)
@@ -115,5 +115,5 @@ class CopiedRows:
             raise
 
     async def _end_batch(self, run: Run) -> None:
-        if run.after and self._whole is None:
+        if run.after and self._shared_run is None:
             await run.finish()

@@ -30,7 +30,7 @@ class DeleteLocks:
         """
         if len(found) > KEYS_A_CALL:
             return
-        rows = [tuple([source[place] for place in self._places]) for source in found.values()]
+        rows = [tuple([source[offset] for offset in self._places]) for source in found.values()]
         entries = [index.leaving(one) for index in self._indexes for row in rows for one in index.old_entries(row, run)]
         await ask_ahead(run.transaction, dict.fromkeys([*found, *[one.key for one in entries if one.unique]], NEW))
 

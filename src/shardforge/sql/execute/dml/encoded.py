@@ -44,16 +44,16 @@ class EncodedInsert:
         self._target = target
         self._source = source
         self._indexes = [index for index in target.writer.indexes if not index.index.plain]
-        self._ruled = target.rules.looks_at_values
+        self._checks_values = target.rules.looks_at_values
         self._numbered = target.writer.key_columns[-1] == ROWID_COLUMN
         self._has_after_work = target.has_after_work
 
     def _values(self, portion: Portion, run: Run) -> list[Row]:
         """Decode the rows if their values are needed. On a 23514 error, `run.failed` is the offset of the row."""
-        if not (self._ruled or self._has_after_work or self._indexes):
+        if not (self._checks_values or self._has_after_work or self._indexes):
             return []
         values = list(map(self._target.writer.decode, portion.rows))
-        if self._ruled:
+        if self._checks_values:
             completed = self._target.rules.completed
             for offset, row in enumerate(values):
                 run.failed = offset
@@ -67,7 +67,7 @@ class EncodedInsert:
         values = self._values(portion, run)
         new = RowWrites([] if self._numbered else list(keys))
         new.unique += [key for key, _ in portion.unique]
-        new.places += [place for _, place in portion.unique]
+        new.places += [offset for _, offset in portion.unique]
         for index in self._indexes:
             index.add_entries(values, keys, run, new)
         await target.claim(new, map(target.writer.decode, portion.rows), run)
@@ -75,7 +75,7 @@ class EncodedInsert:
             target.journal.insert(keys, portion.rows, run)
         plain = (portion.unique, portion.others)
         if self._source is None:
-            new.writes += [(key, keys[place]) for entries in plain for key, place in entries]
+            new.writes += [(key, keys[offset]) for entries in plain for key, offset in entries]
             new.writes += zip(keys, portion.rows, strict=True)
         else:
             loaded = keys + [key for entries in plain for key, _ in entries]

@@ -20,8 +20,8 @@ def updates_independently(change: TableChange, assigned: frozenset[int]) -> bool
     if (partitions := change.partitions) is None:
         return True
     for oid, part in partitions.changes.items():
-        own = frozenset(there for here, there in partitions.attnums[oid].items() if here in changed)
-        if not updates_independently(part, own):
+        partition_columns = frozenset(there for here, there in partitions.attnums[oid].items() if here in changed)
+        if not updates_independently(part, partition_columns):
             return False
     return changed.isdisjoint(references(partitions.key))
 

@@ -39,7 +39,7 @@ from shardforge.txn.statement_locks import keep_referenced
 if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
-_LISTS: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
+_ROW_LIST_NODES: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
 """The plan nodes of a long VALUES list or of unnest().
 
 Only their last batch can be short, so a short first batch contains all rows of the statement.
@@ -71,7 +71,7 @@ class RowMaker:
     def __init__(self, statement: tree.Insert, target: Target) -> None:
         self._target = target
         table, writer = target.table, target.writer
-        places = {attnum: offset for offset, attnum in enumerate(statement.targets)}
+        offsets = {attnum: offset for offset, attnum in enumerate(statement.targets)}
         width = len(statement.source_columns)
         self._markers = DefaultMarkers(statement)
         self._defaults: list[Function] = []
@@ -79,18 +79,18 @@ class RowMaker:
         self._default_columns: list[int] = []
         self.default_may_wait = False
         for attnum, expression in statement.defaults:
-            if attnum in places or attnum not in writer.position:
+            if attnum in offsets or attnum not in writer.position:
                 continue
-            places[attnum] = width + len(self._defaults)
+            offsets[attnum] = width + len(self._defaults)
             self._defaults.append(compile_expression(expression, {}))
             self._default_values.append(expression)
             self._default_columns.append(attnum)
             self.default_may_wait |= may_wait(expression)
         null = width + len(self._defaults)
-        self.numbered = ROWID_COLUMN in writer.position and ROWID_COLUMN not in places and not table.partitioning
+        self.numbered = ROWID_COLUMN in writer.position and ROWID_COLUMN not in offsets and not table.partitioning
         if self.numbered:
-            places[ROWID_COLUMN] = null + 1
-        order = [places.get(attnum, null) for attnum in writer.attnums]
+            offsets[ROWID_COLUMN] = null + 1
+        order = [offsets.get(attnum, null) for attnum in writer.attnums]
         self._order = order
         self._identical = order == list(range(width)) and not self._defaults
         self._pick = picker(order)
@@ -125,21 +125,21 @@ class RowMaker:
         pick = self._pick
         if not self._defaults and not self.numbered:
             return [tuple(pick((*row, None))) for row in sources]
-        made: list[Row] = []
+        result: list[Row] = []
         numbers = run.exec.row_numbers if self.numbered else None
         near = run.exec.transaction if self._hashed and len(sources) <= NEAR_ROWS_MAX else None
         spares = run.exec.session.sequences.spares if self.default_may_wait and len(sources) > 1 else None
         try:
             for row in sources:
                 if spares is not None:  # lets one request fetch the sequence values for all rows
-                    spares.rows = len(sources) - len(made)
+                    spares.rows = len(sources) - len(result)
                 extra = [default((), run) for default in self._defaults]
                 number = None if numbers is None else await numbers.rowid(self._storage_id, near)
-                made.append(tuple(pick((*row, *extra, None, number))))
+                result.append(tuple(pick((*row, *extra, None, number))))
         finally:
             if spares is not None:
                 spares.rows = 0
-        return made
+        return result
 
     def given(self, source: Row) -> Row:
         """Return a row in the stored layout, with NULL for every column that the source does not supply."""
@@ -186,20 +186,20 @@ class Insert(TableOperator):
         It must if triggers fire, or if a row can reference one in a later batch.
         """
         locks = any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
-        self._keep_apart = not self.singly and (locks or any(reads_table(node.source, oid) for oid in tables))
+        self._materializes_source = not self.singly and (locks or any(reads_table(node.source, oid) for oid in tables))
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         features, fast_paths = target.features | present((Feature.ROW_TESTS, tests != NO_TESTS)), compiler.fast_paths
         if single is not None and self._conflict is None and INSERT_ONE.allows(features, fast_paths=fast_paths):
             self.one_row = self._maker.one_row(single, self._returning)
         self._statement = statement
-        self._lists_rows = all(isinstance(below, _LISTS) for below in nodes.all_below(node.source))
-        self._asks_ahead = LOCKS_AHEAD.allows(features, fast_paths=fast_paths) and (
+        self._source_is_row_list = all(isinstance(below, _ROW_LIST_NODES) for below in nodes.all_below(node.source))
+        self._locks_ahead = LOCKS_AHEAD.allows(features, fast_paths=fast_paths) and (
             self._conflict is None or self._conflict.runs_through
         )
 
     @cached_property
     def _locks(self) -> InsertLocks | None:
-        if not self._asks_ahead or self.singly:
+        if not self._locks_ahead or self.singly:
             return None
         return InsertLocks(self._statement, self.target, numbered=self._maker.numbered)
 
@@ -237,7 +237,7 @@ class Insert(TableOperator):
             return await self._insert(sources, run, in_order=True)
         try:
             if len(sources) == 1 and self._conflict is None:
-                await locks.ask_with_serial(self._maker.given(tuple(sources[0])), run)
+                await locks.request_with_serial(self._maker.given(tuple(sources[0])), run)
             return await self._insert(sources, run, in_order=True, locks=locks)
         finally:
             run.transaction.row_locks.drop_ahead()
@@ -269,18 +269,18 @@ class Insert(TableOperator):
         With `in_order`, a duplicate key is reported before any error in a later row. COPY instead checks its keys last.
         """
         if (self._inserter.in_turn or self.singly) and len(sources) > 1:
-            return await self._insert_apart(sources, run)
+            return await self._insert_row_by_row(sources, run)
         rows = await self._maker.rows(sources, run)
-        kept = self._maker.passing(rows, run)
-        if len(kept) < len(rows):
-            rows, sources = [rows[offset] for offset in kept], [sources[offset] for offset in kept]
+        passing = self._maker.passing(rows, run)
+        if len(passing) < len(rows):
+            rows, sources = [rows[offset] for offset in passing], [sources[offset] for offset in passing]
         if self._partitioned is not None:
             await self._partitioned.reach(rows, run, updates=self._updates)
         try:
             stored = await self._store(rows, sources, run, in_order=in_order, locks=locks)
         except DatabaseError:
-            if run.failed is not None and run.failed < len(kept):
-                run.failed = kept[run.failed]
+            if run.failed is not None and run.failed < len(passing):
+                run.failed = passing[run.failed]
             raise
         if self._returning is None or not stored:
             return len(stored), []
@@ -291,7 +291,7 @@ class Insert(TableOperator):
     ) -> list[tuple[Row, Row]]:
         """Store the rows, and return (stored row, source row) for each one that was inserted or updated another."""
         if len(rows) > 1 and self._partitioned is not None and self._partitioned.has_reached_watched:
-            return await self._store_apart(rows, sources, run)
+            return await self._store_row_by_row(rows, sources, run)
         try:
             proposed = await self._inserter.proposed(rows, run)
         except DatabaseError as error:
@@ -308,7 +308,7 @@ class Insert(TableOperator):
             await keep_referenced(run.transaction, referenced)
         return list(zip(proposed, sources, strict=True))
 
-    async def _store_apart(self, rows: Sequence[Row], sources: Sequence[Row], run: Run) -> list[tuple[Row, Row]]:
+    async def _store_row_by_row(self, rows: Sequence[Row], sources: Sequence[Row], run: Run) -> list[tuple[Row, Row]]:
         stored: list[tuple[Row, Row]] = []
         for offset, (row, source) in enumerate(zip(rows, sources, strict=True)):
             try:
@@ -318,17 +318,17 @@ class Insert(TableOperator):
                 raise
         return stored
 
-    async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
+    async def _insert_row_by_row(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
         """Insert one row at a time, so that triggers and functions see the earlier rows."""
         count = 0
         result: list[Row] = []
         for offset, source in enumerate(sources):
             try:
-                done, rows = await self._insert([source], run, in_order=False)
+                inserted, rows = await self._insert([source], run, in_order=False)
             except DatabaseError:
                 run.failed = offset
                 raise
-            count += done
+            count += inserted
             result += rows
         return count, result
 
@@ -340,7 +340,7 @@ class _Inserted(Cursor):
         """If `announced` is set, the cursor also fires the statement-level triggers."""
         self._insert = insert
         self._run = run
-        self._announced = announced
+        self._fires_statement_triggers = announced
         self._source = insert._source.open(run)
         self._account = Account(run)
         self._begun = False
@@ -354,11 +354,11 @@ class _Inserted(Cursor):
             await self._begin()
         while True:
             for portion in self._portions:
-                whole = insert._lists_rows and not self._count and len(portion) < BATCH_ROWS
-                done, result = await (
-                    insert._insert_all(portion, run) if whole else insert._insert(portion, run, in_order=True)
+                is_entire_input = insert._source_is_row_list and not self._count and len(portion) < BATCH_ROWS
+                inserted, result = await (
+                    insert._insert_all(portion, run) if is_entire_input else insert._insert(portion, run, in_order=True)
                 )
-                self._count += done
+                self._count += inserted
                 await run.changed()
                 if result:
                     return list(result)
@@ -369,31 +369,31 @@ class _Inserted(Cursor):
             self._portions = chunks(batch, 1 if insert.singly else size)
         self.close()
         run.memo[insert] = self._count
-        if self._announced:
+        if self._fires_statement_triggers:
             await insert.end(run)
         return None
 
     async def _begin(self) -> None:
         insert, run, self._begun = self._insert, self._run, True
-        if self._announced:
+        if self._fires_statement_triggers:
             await insert.begin(run)
-        if insert._keep_apart:
+        if insert._materializes_source:
             # Read the whole source first, so that the statement neither reads its own rows nor inserts them again after
             # a Restart.
-            kept = Spool(self._account)
+            spool = Spool(self._account)
             while (batch := await self._source.next(ALL_ROWS)) is not None:
-                kept.add(batch)
+                spool.add(batch)
             self._source.close()
-            self._kept = _batches_of(kept)
+            self._kept = _batches_of(spool)
 
     def close(self) -> None:
         self._source.close()
         self._account.close()
 
 
-def _batches_of(kept: Spool) -> Iterator[list[Row]]:
+def _batches_of(spool: Spool) -> Iterator[list[Row]]:
     """Yield the batches. The generator keeps the spool alive, since its rows are freed when it is dropped."""
-    yield from kept.batches()
+    yield from spool.batches()
 
 
 def reads_table(node: nodes.Node, table: int) -> bool:

@@ -40,7 +40,7 @@ class InsertLocks:
         self._unique = [one for one in target.writer.indexes if one.index.unique and not one.is_computed]
         self._sequence = _sequence_of_key(statement, target)
 
-    async def ask_with_serial(self, given: Row, run: Run) -> None:
+    async def request_with_serial(self, given: Row, run: Run) -> None:
         """Request a single row's locks together with the sequence value for its key. Defaults are NULL in `given`."""
         if self._sequence is None:
             return
@@ -51,8 +51,8 @@ class InsertLocks:
         if sequence is None or not store.allocates_at(shard, state.spares, state.user.statement_us, sequence):
             return
         takes_long()
-        wanted = self.referenced([given], run.exec) | dict.fromkeys(self._entries([given], run), NEW)
-        lock = partial(ask_ahead, run.transaction, wanted)
+        requests = self.referenced([given], run.exec) | dict.fromkeys(self._entries([given], run), NEW)
+        lock = partial(ask_ahead, run.transaction, requests)
         allocate = partial(store.allocate_with_locks, state.spares, state.user.statement_us, shard, key, lock)
         await state.user.locked(sequence.id, allocate)
 
@@ -65,28 +65,28 @@ class InsertLocks:
 
     async def ask_proposed(self, rows: Sequence[Row], proposed: Sequence[Proposal], run: Run) -> dict[bytes, Wish]:
         """Like `ask`, for the rows of ON CONFLICT. `proposed` holds their keys in the arbiter indexes."""
-        wanted = _joined(proposed)
+        requests = _merge_proposals(proposed)
         referenced: dict[bytes, Wish] = {}
         with suppress(QueryError):  # a key that cannot be encoded is an error only if its row is inserted
             referenced = self.referenced(rows, run.exec)
             for key, wish in each((referenced | self.new_keys(rows, run)).items()):
-                wanted.setdefault(key, wish)
-        await ask_ahead(run.transaction, wanted)
+                requests.setdefault(key, wish)
+        await ask_ahead(run.transaction, requests)
         is_in_use = run.transaction.row_locks.is_in_use
         new = [row for row, keys in zip(each(rows), proposed, strict=True) if not any(map(is_in_use, keys))]
         if len(new) < len(rows):
-            await self._ask_for_new(new, run)
+            await self._request_for_new_rows(new, run)
         return referenced
 
-    async def _ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
+    async def _request_for_new_rows(self, rows: Sequence[Row], run: Run) -> None:
         """Request locks on the keys of the rows that had no conflict.
 
         A second request is needed because a shard leader skips these keys if any proposed row conflicts.
         """
-        wanted: dict[bytes, Wish] = {}
+        requests: dict[bytes, Wish] = {}
         with suppress(QueryError):
-            wanted = self.new_keys(rows, run)
-        await ask_ahead(run.transaction, wanted)
+            requests = self.new_keys(rows, run)
+        await ask_ahead(run.transaction, requests)
 
     def new_keys(self, rows: Sequence[Row], ctx: Run | Parameters) -> dict[bytes, Wish]:
         """Return the row keys and unique entries that new rows lock."""
@@ -123,10 +123,10 @@ class ProposalsAhead:
         if offset >= self._end or not run.transaction.row_locks.has_ahead:
             count = 2 * (offset - self._start) or len(self._proposed)
             self._start, self._end = offset, offset + count
-            await ask_ahead(run.transaction, _joined(self._proposed[offset : self._end]))
+            await ask_ahead(run.transaction, _merge_proposals(self._proposed[offset : self._end]))
 
 
-def _joined(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
+def _merge_proposals(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
     return {key: wish for keys in each(proposed) for key, wish in keys.items()}
 
 
@@ -149,7 +149,7 @@ class KeyPredictor:
         """Return the keys of one execution. Raises any error that evaluating its values would raise."""
         ctx = Parameters(context, params)
         row = self._given(tuple(self._values((), ctx)))
-        if any(row[place] is None for place in self._key):
+        if any(row[offset] is None for offset in self._key):
             return {}
         return self._locks.referenced([row], context) | self._locks.new_keys([row], ctx)
 

@@ -48,7 +48,7 @@ class ThroughTriggers(Change):
         self._domains = [compile_expression(value, layout) for value in checked.values()]
         self._returning = None if node.statement.returning is None else Returning(node, layout, compiler)
         options = None if isinstance(node, nodes.Delete) else node.options
-        self._options = tests_of(options, layout, compiler, self._shown)
+        self._options = tests_of(options, layout, compiler, self._failing_row_detail)
 
     @abstractmethod
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
@@ -115,7 +115,7 @@ class ThroughTriggers(Change):
             return len(combined), []
         return len(combined), await self._returning.rows(combined, run)
 
-    def _shown(self, row: Row, run: Run) -> str:
+    def _failing_row_detail(self, row: Row, run: Run) -> str:
         return current_viewer(run.eval).failing_row(self._table, tuple(self._position), row, self._given)
 
 
@@ -144,10 +144,10 @@ class InsertThroughTriggers(ThroughTriggers):
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         values: list[Any] = [None] * len(self._position)
         # The source row of a MERGE can have extra columns, which are ignored.
-        for place, value in zip(self._places, self._markers.filled(source, run), strict=False):
-            values[place] = value
-        for place, default in self._defaults:
-            values[place] = default((), run)
+        for offset, value in zip(self._places, self._markers.filled(source, run), strict=False):
+            values[offset] = value
+        for offset, default in self._defaults:
+            values[offset] = default((), run)
         return None, tuple(values)
 
 
@@ -164,10 +164,10 @@ class UpdateThroughTriggers(ThroughTriggers):
         self._assigned = frozenset(attnum for attnum, _ in node.statement.assignments)
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
-        old = tuple([source[place] for place in self._old])
+        old = tuple([source[offset] for offset in self._old])
         values = list(old)
-        for place, value in self._assignments:
-            values[place] = value(source, run)
+        for offset, value in self._assignments:
+            values[offset] = value(source, run)
         return old, tuple(values)
 
 
@@ -179,7 +179,7 @@ class DeleteThroughTriggers(ThroughTriggers):
         self._old = _places(node.statement.row, self._position, self._source.layout)
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
-        return tuple([source[place] for place in self._old]), None
+        return tuple([source[offset] for offset in self._old]), None
 
 
 def _places(row: Any, position: dict[int, int], layout: dict[ColumnId, int]) -> list[int]:

@@ -44,25 +44,25 @@ class _Update(NamedTuple):
     takes: Sequence[bytes]
 
 
-def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
+def _replay_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
     """Yield the offsets of a statement's updates in an order in which each key is released before it is acquired."""
-    giver = table_for(len(updates))
-    giver.update((key, offset) for offset, update in enumerate(each(updates)) for key in update.gives)
-    begun, has_left = bytearray(len(updates)), bytearray(len(updates))
+    releaser_of = table_for(len(updates))
+    releaser_of.update((key, offset) for offset, update in enumerate(each(updates)) for key in update.gives)
+    visited, released = bytearray(len(updates)), bytearray(len(updates))
     for first in each(range(len(updates))):
-        path: list[int] = [] if begun[first] else [first]
+        path: list[int] = [] if visited[first] else [first]
         while path:
             yield_point()
             offset = path[-1]
-            begun[offset] = True
-            givers = (giver[key] for key in updates[offset].takes if key in giver)
-            holder = next((other for other in givers if not has_left[other]), None)
+            visited[offset] = True
+            releasers = (releaser_of[key] for key in updates[offset].takes if key in releaser_of)
+            holder = next((other for other in releasers if not released[other]), None)
             if holder is None:
-                yield path.pop(), Part.ARRIVES if has_left[offset] else Part.WHOLE
-                has_left[offset] = True
-            elif begun[holder]:  # a cycle: the holder is itself waiting for this update
+                yield path.pop(), Part.ARRIVES if released[offset] else Part.WHOLE
+                released[offset] = True
+            elif visited[holder]:  # a cycle: the holder is itself waiting for this update
                 yield holder, Part.LEAVES
-                has_left[holder] = True
+                released[holder] = True
             else:
                 path.append(holder)
 
@@ -82,7 +82,7 @@ def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, acco
         else:
             account.hold([update])
             waiting.append(update)
-    for offset, part in _in_order(waiting):
+    for offset, part in _replay_order(waiting):
         yield replace(Step(*waiting[offset].step), part=part)
 
 
@@ -93,7 +93,7 @@ def note_change(transaction: Transaction, table: int) -> None:
         transaction.changed_published |= {table}
 
 
-def is_step(transaction: Transaction, key: bytes) -> bool:
+def may_need_step(transaction: Transaction, key: bytes) -> bool:
     """Whether a change to this published row may need a journal step, regardless of which values it changes."""
     return transaction.has_emitted or bool(transaction.journaled) or transaction.has_changed(key)
 
@@ -101,17 +101,17 @@ def is_step(transaction: Transaction, key: bytes) -> bool:
 def _changed(transaction: Transaction, keys: Sequence[bytes]) -> KeyTable[None]:
     """Return the keys that the transaction has already written. A very large one must ask the shard leaders."""
     found: KeyTable[None] = KeyTable()
-    for some in portions(keys):
-        if any(map(transaction.has_changed, each(some))):
-            found.set_all(wait_here(transaction.changed_among(some)), None)
+    for batch in portions(keys):
+        if any(map(transaction.has_changed, each(batch))):
+            found.set_all(wait_here(transaction.changed_among(batch)), None)
     return found
 
 
 def write_entries(transaction: Transaction, database: int, entries: Sequence[Entry]) -> None:
     """Add entries to a transaction's journal."""
     keys = keys_of(database, transaction.id, transaction.writes.changes, entries)
-    while some := list(islice(keys, ROWS)):
-        transaction.put_all([(key, None) for key in some], ())
+    while batch := list(islice(keys, ROWS)):
+        transaction.put_all([(key, None) for key in batch], ())
         yield_point()
 
 
@@ -123,36 +123,36 @@ class Journal:
         self._writer = writer
         self._storage = storage_number(writer.table)
 
-    def _notes_all(self, run: Run) -> bool:
+    def _journals_all(self, run: Run) -> bool:
         return run.transaction.has_emitted or self._storage in run.transaction.journaled
 
     def insert(self, keys: Sequence[bytes], values: Iterable[bytes], run: Run) -> None:
         """Journal inserted rows, which are given in their stored encoding."""
         note_change(run.transaction, self._writer.table.id)
-        late, every = run.transaction.has_emitted, self._notes_all(run)
-        if (changed := _changed(run.transaction, keys)) or every:
-            noted = (value for key, value in zip(keys, values, strict=True) if every or key in changed)
-            self._write([Step(self._storage, None, value, rewrites=False, late=late) for value in noted], run)
+        late, journal_all = run.transaction.has_emitted, self._journals_all(run)
+        if (changed := _changed(run.transaction, keys)) or journal_all:
+            journaled = (value for key, value in zip(keys, values, strict=True) if journal_all or key in changed)
+            self._write([Step(self._storage, None, value, rewrites=False, late=late) for value in journaled], run)
 
     def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Journal deleted rows."""
         note_change(run.transaction, self._writer.table.id)
-        every, changed = self._notes_all(run), _changed(run.transaction, [change.key for change in changes])
-        self._write([self._step(one, run, changed) for one in changes if every or one.key in changed], run)
+        journal_all, changed = self._journals_all(run), _changed(run.transaction, [change.key for change in changes])
+        self._write([self._step(one, run, changed) for one in changes if journal_all or one.key in changed], run)
 
     async def update(self, changes: Sequence[Changed], indexes: Sequence[IndexWriter], run: Run) -> None:
         """Journal all rows that a statement updates at once. `indexes` are those that can change. Can raise 53200."""
         note_change(run.transaction, self._writer.table.id)
         unique = [index for index in indexes if index.index.unique]
-        noted: Sequence[_Update] = []
+        journaled: Sequence[_Update] = []
         freed = KeySet(run.spools)
         for portion in portions(changes):
-            some = list(self._updates(portion, unique, run))
-            freed.update(key for update in some for key in update.gives)
-            noted = run.spools.extended(noted, some)
-        if noted:
+            batch = list(self._updates(portion, unique, run))
+            freed.update(key for update in batch for key in update.gives)
+            journaled = run.spools.extended(journaled, batch)
+        if journaled:
             with run.spools.account() as account:
-                steps = _ordered_steps(noted, freed, KeySet(run.spools), account)
+                steps = _ordered_steps(journaled, freed, KeySet(run.spools), account)
                 while ready := list(islice(steps, PORTION_ROWS)):
                     self._write(ready, run)
                     await run.changed()
@@ -161,10 +161,10 @@ class Journal:
         """Yield the updates that need a journal step."""
         changed = _changed(run.transaction, [change.key for change in changes])
         for change in each(changes):
-            had, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))
-            if had != has or self._notes_all(run) or change.key in changed:
+            old_keys, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))
+            if old_keys != has or self._journals_all(run) or change.key in changed:
                 fields = astuple(self._step(change, run, changed))
-                yield _Update(fields, [k for k in had if k not in has], [k for k in has if k not in had])
+                yield _Update(fields, [k for k in old_keys if k not in has], [k for k in has if k not in old_keys])
 
     def _unique_keys(self, row: Row, indexes: Sequence[IndexWriter], run: Run) -> list[bytes]:
         entries = (entry for index in indexes for entry in index.old_entries(row, run))

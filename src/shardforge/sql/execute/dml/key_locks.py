@@ -21,7 +21,7 @@ from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.lock_batches import locked_intents
-from shardforge.txn.locking import is_worth_locking_ahead, lock_in_turn, set_back, try_lock_row
+from shardforge.txn.locking import is_worth_locking_ahead, lock_via_leader, set_back, try_lock_row
 from shardforge.txn.rows import HeldLock, Locked
 from shardforge.txn.statement_locks import NEW, ask_ahead
 
@@ -58,7 +58,7 @@ class FirstLocks:
             if key not in before and len(before) < BATCH_ROWS:
                 before[key] = early[1] if early is not None and early[0] == key else transaction.locks.get(key)
 
-    def may_give_back(self, transaction: Transaction) -> bool:
+    def can_release(self, transaction: Transaction) -> bool:
         """Whether the statement can still be retried, and its row locks have not been escalated to spans."""
         can_restart = self._has_savepoint or transaction.writes.changes == self._changes
         return can_restart and transaction.row_locks.spans is None
@@ -76,9 +76,9 @@ class FirstLocks:
 
 def note_first_locks(keys: Collection[bytes], run: Run) -> None:
     """Record the keys in the statement's `FirstLocks`, which exists only if the statement can modify keys."""
-    first: FirstLocks | None = run.memo.get(FirstLocks)
-    if first is not None:
-        first.note(keys, run.transaction)
+    first_locks: FirstLocks | None = run.memo.get(FirstLocks)
+    if first_locks is not None:
+        first_locks.note(keys, run.transaction)
 
 
 async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
@@ -87,20 +87,20 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
     Returns None on success. Otherwise it returns the first new key that is occupied, and the statement must fail.
     """
     transaction = run.transaction
-    first: FirstLocks | None = None if run.in_after_work else run.memo.get(FirstLocks)
-    asked_by_statement = transaction.row_locks.has_ahead
+    first_locks: FirstLocks | None = None if run.in_after_work else run.memo.get(FirstLocks)
+    had_locks_ahead = transaction.row_locks.has_ahead
     try:
-        await _ask_ahead(changes, transaction)
-        if first is not None and first.may_give_back(transaction):
-            return await _lock_row_by_row(changes, first, transaction)
+        await _request_ahead(changes, transaction)
+        if first_locks is not None and first_locks.can_release(transaction):
+            return await _lock_row_by_row(changes, first_locks, transaction)
         # Lock the rows before the entries. A row whose write was already flushed to its shard needs a separate request,
-        # which would release the entry locks that `_ask_ahead` obtained.
+        # which would release the entry locks that `_request_ahead` obtained.
         rows = [one.row for one in changes if one.row in one.old]
         entries = [key for one in changes for key in one.old if key != one.row]
         await transaction.lock(rows + entries, LockStrength.UPDATE, WaitPolicy.LEAVING)
         return await transaction.lock_new([key for one in changes for key in one.new])
     finally:
-        if not asked_by_statement:
+        if not had_locks_ahead:
             transaction.row_locks.drop_ahead()
 
 
@@ -109,43 +109,43 @@ async def lock_for_removal(rows: Sequence[bytes], run: Run) -> None:
     await lock_keys([KeyChange(row, [row], []) for row in rows], run)
 
 
-async def _ask_ahead(changes: Sequence[KeyChange], transaction: Transaction) -> None:
+async def _request_ahead(changes: Sequence[KeyChange], transaction: Transaction) -> None:
     if not transaction.coordinator.is_alone:
         await ask_ahead(transaction, {key: NEW for one in each(changes) for key in one.old + one.new})
 
 
 async def _lock_row_by_row(changes: Sequence[KeyChange], first: FirstLocks, transaction: Transaction) -> bytes | None:
-    done: set[bytes] = set()
-    own: dict[bytes, bytes | None] = {}
+    keep_locked: set[bytes] = set()
+    own_intents: dict[bytes, bytes | None] = {}
     if transaction.streamed is not None:
         keys = [key for one in each(changes) for key in one.old + one.new]
-        own = await locked_intents(transaction, keys, LockStrength.UPDATE)
-    for place, (row, old, new) in enumerate(each(changes)):
+        own_intents = await locked_intents(transaction, keys, LockStrength.UPDATE)
+    for position, (row, old, new) in enumerate(each(changes)):
         for key, policy in [(key, WaitPolicy.LEAVING) for key in old] + [(key, WaitPolicy.NEW) for key in new]:
             if key != row:
-                done.add(row)
-            if key in own:
-                locked = Locked(key, granted=True, value=own[key], changed=False)
+                keep_locked.add(row)
+            if key in own_intents:
+                locked = Locked(key, granted=True, value=own_intents[key], changed=False)
             else:
-                locked = await _lock_at_once(transaction, key, policy)
-            given = None if locked.granted else first.give_back(transaction, row, done)
-            if given is not None:
-                waiting = WaitPolicy.FOUND if key == row and row in given else policy
-                locked = await lock_in_turn(transaction, key, LockStrength.UPDATE, waiting)
+                locked = await _lock_without_waiting(transaction, key, policy)
+            released = None if locked.granted else first.give_back(transaction, row, keep_locked)
+            if released is not None:
+                wait_policy = WaitPolicy.FOUND if key == row and row in released else policy
+                locked = await lock_via_leader(transaction, key, LockStrength.UPDATE, wait_policy)
             if policy is WaitPolicy.NEW and locked.value is not None:
                 return key
-            done.add(key)  # the statement may also have looked up a row under a new key
-            if given is not None:
-                await _take_again(given, transaction)
-                await _ask_ahead(changes[place:], transaction)
-        done.add(row)
+            keep_locked.add(key)  # the statement may also have looked up a row under a new key
+            if released is not None:
+                await _take_again(released, transaction)
+                await _request_ahead(changes[position:], transaction)
+        keep_locked.add(row)
     await transaction.settle_locks()
     return None
 
 
-async def _lock_at_once(transaction: Transaction, key: bytes, policy: WaitPolicy) -> Locked:
+async def _lock_without_waiting(transaction: Transaction, key: bytes, policy: WaitPolicy) -> Locked:
     locked = try_lock_row(transaction, key, LockStrength.UPDATE, policy)
-    return locked or await lock_in_turn(transaction, key, LockStrength.UPDATE, policy, may_wait=False)
+    return locked or await lock_via_leader(transaction, key, LockStrength.UPDATE, policy, may_wait=False)
 
 
 async def _take_again(given: GivenBack, transaction: Transaction) -> None:
@@ -156,6 +156,6 @@ async def _take_again(given: GivenBack, transaction: Transaction) -> None:
             await ask_ahead(transaction, wanted)
         del wanted[key]
         locked = try_lock_row(transaction, key, held.strength, WaitPolicy.FOUND)
-        locked = locked or await lock_in_turn(transaction, key, held.strength, WaitPolicy.FOUND)
+        locked = locked or await lock_via_leader(transaction, key, held.strength, WaitPolicy.FOUND)
         if not locked.granted or transaction.locks[key].version != held.version:
             raise Restart

@@ -89,21 +89,21 @@ class LockedSource:
         """Requests the locks on the rows' unique entries together with the row locks."""
         self._narrowing: _Narrowing | None = None
         self._is_lazy = compiler.singly and is_lazy(source)
-        self._table: TableScanOperator | None = None
+        self._bare_scan: TableScanOperator | None = None
         """The scan, if the source is just that scan, so that a stored pair determines the whole source row."""
         if isinstance(source, nodes.Race):  # its rivals return the same rows
             source = source.scan
         if isinstance(source, nodes.TableScan):
-            self._table = TableScanOperator(source)
+            self._bare_scan = TableScanOperator(source)
             if source.access.point and source.access.index.primary:
-                self.scan = self._table
+                self.scan = self._bare_scan
 
     def keep_only(self, offsets: Collection[int]) -> None:
         """Declare that only the columns at `offsets` are needed, so that `each` can return NULL for the others.
 
         `each` then caches those values between locking and modifying the rows, instead of rereading the rows.
         """
-        if self._table is not None:
+        if self._bare_scan is not None:
             self._narrowing = _Narrowing(len(self.columns), self._key, offsets)
 
     def by_key(self, returning: Returning | None) -> TableScanOperator | None:
@@ -119,33 +119,33 @@ class LockedSource:
         It also raises 27000 if a trigger or function of this statement has modified a row. `in_turn` leaves that check
         to the caller, which makes it when it reaches the row.
         """
-        found = await (self._searched(run) if self.scan is None else self._known(self.scan, run))
+        found = await (self._search_and_lock(run) if self.scan is None else self._lock_known_keys(self.scan, run))
         if not in_turn:
             self._check_untouched((key for key, _ in each(found)), run)
         if self.scan is None and self.met is not None:
             await self.met.check(run.spools.of(row for _, row in found), run)
         return found
 
-    async def _searched(self, run: Run) -> Sequence[tuple[bytes, Row]]:
+    async def _search_and_lock(self, run: Run) -> Sequence[tuple[bytes, Row]]:
         """Read the whole source and lock its rows. Restart is raised only after all rows are locked."""
-        there: Sequence[tuple[bytes, Row]] = []
+        existing: Sequence[tuple[bytes, Row]] = []
         seen, changed = KeySet(run.spools), False
-        everything = await spooled(self._source.open(run), run)
-        for rows in portions(everything, BATCH_ROWS):
-            found = self._by_keys(rows, run)
+        source_rows = await spooled(self._source.open(run), run)
+        for rows in portions(source_rows, BATCH_ROWS):
+            found = self._first_row_per_key(rows, run)
             await run.changed()
-            if len(rows) == len(everything):
-                await self._ask_ahead(rows, run)
+            if len(rows) == len(source_rows):
+                await self._request_locks_ahead(rows, run)
             note_first_locks(found, run)
             held = await run.transaction.lock(seen.fresh(found), self._strength, WaitPolicy.FOUND)
             changed = changed or any(lock.changed for lock in held)
             if not changed:
                 hidden = run.transaction.writes.hidden or ()
                 some = [(lock.key, found[lock.key]) for lock in held if lock.value is not None or lock.key in hidden]
-                there = run.spools.extended(there, some)
+                existing = run.spools.extended(existing, some)
         if changed:
             raise Restart
-        return there
+        return existing
 
     async def candidates(self, run: Run) -> Cursor:
         """Open a cursor over the candidates for `lock_row`.
@@ -167,7 +167,7 @@ class LockedSource:
         if not self._is_lazy:
             return key, candidate[1]
         if self.scan is not None:
-            return next(iter(await self._of_keys([key], self.scan, run)), None)
+            return next(iter(await self._lock_and_read([key], self.scan, run)), None)
         if not seen.fresh([key]):
             return None
         note_first_locks([key], run)
@@ -192,26 +192,26 @@ class LockedSource:
             with closing(self._source.open(run)) as source:
                 first = await _full_batch(source)
                 if len(first) >= BATCH_ROWS:
-                    return await self._each_of_many(first, source, run, change)
-            await self._ask_ahead(first, run)
+                    return await self._each_spooled(first, source, run, change)
+            await self._request_locks_ahead(first, run)
             found = list((await self._locked(first, run)).items()) if first else []
         for portion in portions(found):
             await change(portion, run)
         return len(found)
 
-    async def _ask_ahead(self, rows: Sequence[Row], run: Run) -> None:
+    async def _request_locks_ahead(self, rows: Sequence[Row], run: Run) -> None:
         """Request the locks of all source rows in one round trip, if their shard leaders can be in other processes."""
         if self.locks is not None and not run.exec.coordinator.is_alone:
-            await self.locks.ask(self._by_keys(rows, run), run)
+            await self.locks.ask(self._first_row_per_key(rows, run), run)
 
-    async def _each_of_many(self, first: list[Row], source: Cursor, run: Run, change: ChangePortion) -> int:
+    async def _each_spooled(self, first: list[Row], source: Cursor, run: Run, change: ChangePortion) -> int:
         count = 0
         with Account(run) as account:
-            kept = Spool(account)
+            spool = Spool(account)
             narrowing = None if run.exec.coordinator.memory.spill.lacks_space() else self._narrowing
-            await self._lock_all(first, source, run, kept, narrowing)
+            await self._lock_all(first, source, run, spool, narrowing)
             source.close()
-            for batch in kept.batches():
+            for batch in spool.batches():
                 for portion in portions(batch):
                     found = await self._again(portion, run, narrowing)
                     await change(found, run)
@@ -219,68 +219,68 @@ class LockedSource:
         return count
 
     async def _lock_all(
-        self, batch: list[Row], source: Cursor, run: Run, kept: Spool, narrowing: _Narrowing | None
+        self, batch: list[Row], source: Cursor, run: Run, spool: Spool, narrowing: _Narrowing | None
     ) -> None:
         """Lock the batch and the remaining source rows. Can raise Restart.
 
-        Each row is added to `kept` once, as (key, row). If the row can be reread from the table, only (key,) or a
+        Each row is added to `spool` once, as (key, row). If the row can be reread from the table, only (key,) or a
         narrowed item is added.
         """
         with closing(SeenKeys(run.allowance())) as seen:
             while batch:
                 for rows in portions(batch, RUN_ROWS):
-                    there = await self._locked_run(rows, run, len(kept))
-                    if self._table is None:  # only a bare table scan is certain not to repeat a row
-                        kept.add(seen.fresh([(key,) for key in there], list(there.items())))
+                    existing = await self._lock_rows_in_bulk(rows, run, len(spool))
+                    if self._bare_scan is None:  # only a bare table scan is certain not to repeat a row
+                        spool.add(seen.fresh([(key,) for key in existing], list(existing.items())))
                     elif narrowing is None:
-                        kept.add([(key,) for key in there])
+                        spool.add([(key,) for key in existing])
                     else:
-                        kept.add(list(map(narrowing.item, there.values())))
+                        spool.add(list(map(narrowing.item, existing.values())))
                     await run.changed()
                 batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
 
-    async def _locked_run(self, rows: Sequence[Row], run: Run, before: int) -> dict[bytes, Row]:
+    async def _lock_rows_in_bulk(self, rows: Sequence[Row], run: Run, before: int) -> dict[bytes, Row]:
         """Like `_locked`, but first try to lock all rows in one call. `before` is the number of rows already locked."""
-        found = self._by_keys(rows, run)
+        found = self._first_row_per_key(rows, run)
         if await run.transaction.lock_unchanged(list(found), self._strength, before):
             self._check_untouched(found, run)
             return found
         found = {}
-        for some in portions(rows):
-            for key, row in (await self._locked(some, run)).items():
+        for batch_rows in portions(rows):
+            for key, row in (await self._locked(batch_rows, run)).items():
                 found.setdefault(key, row)
             await run.changed()
         return found
 
-    async def _again(self, kept: Sequence[Row], run: Run, narrowing: _Narrowing | None) -> Sequence[tuple[bytes, Row]]:
+    async def _again(self, items: Sequence[Row], run: Run, narrowing: _Narrowing | None) -> Sequence[tuple[bytes, Row]]:
         """Rebuild (key, row) pairs from the items that `_lock_all` saved.
 
         The rest of the source has run since then, so the rows are checked again for modifications by this statement.
         """
         if written := run.written:
-            kept = [item for item in kept if item[0] not in written]
-        keys = [item[0] for item in kept]
+            items = [item for item in items if item[0] not in written]
+        keys = [item[0] for item in items]
         self._check_untouched(keys, run)
-        if self._table is None:
-            return kept
+        if self._bare_scan is None:
+            return items
         if narrowing is not None:
-            return narrowing.rows(kept)
+            return narrowing.rows(items)
         values = await locked_values(run.transaction, keys)
         if values is not None:
-            return _locked_rows(self._table, list(zip(keys, values, strict=True)), run)
+            return _decode_locked(self._bare_scan, list(zip(keys, values, strict=True)), run)
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
-        return _locked_rows(self._table, [(lock.key, lock.value) for lock in held if lock.value is not None], run)
+        return _decode_locked(self._bare_scan, [(lock.key, lock.value) for lock in held if lock.value is not None], run)
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Lock the rows and return those that exist, keeping the first row for each key. Can raise Restart."""
-        found = self._by_keys(rows, run)
+        found = self._first_row_per_key(rows, run)
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.FOUND)
         if any(lock.changed for lock in held):
             raise Restart
         self._check_untouched(found, run)
         return {lock.key: found[lock.key] for lock in held if lock.value is not None}
 
-    def _by_keys(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
+    def _first_row_per_key(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Return the first row for each key, skipping rows that another part of the statement has already modified."""
         found: dict[bytes, Row] = {}
         for row in rows:
@@ -293,33 +293,33 @@ class LockedSource:
             for key in keys:
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
-    async def _known(self, scan: TableScanOperator, run: Run) -> Sequence[tuple[bytes, Row]]:
+    async def _lock_known_keys(self, scan: TableScanOperator, run: Run) -> Sequence[tuple[bytes, Row]]:
         """Lock the rows with known keys, and return their latest values.
 
         A row that fails the condition is not locked.
         """
         keys = scan.access.keys((), run)
         if len(keys) <= BATCH_ROWS:
-            return await self._of_keys(keys, scan, run)
+            return await self._lock_and_read(keys, scan, run)
         found: Sequence[tuple[bytes, Row]] = []
-        for some in portions(keys, BATCH_ROWS):
-            found = run.spools.extended(found, await self._of_keys(some, scan, run))
+        for batch_rows in portions(keys, BATCH_ROWS):
+            found = run.spools.extended(found, await self._lock_and_read(batch_rows, scan, run))
         return found
 
-    async def _of_keys(self, keys: Sequence[bytes], scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
+    async def _lock_and_read(self, keys: Sequence[bytes], scan: TableScanOperator, run: Run) -> list[tuple[bytes, Row]]:
         if run.written:
             keys = run.written.absent(keys)
         transaction, strength = run.transaction, self._strength
         passed: dict[bytes, bytes] = {}
         if scan.filter is not None:
-            seen = zip(each(keys), await transaction.get_many(keys), strict=True)
-            there = [(key, value) for key, value in seen if value is not None]
-            rows = zip(each(there), scan.reader.read(there, run), strict=True)
+            stored_pairs = zip(each(keys), await transaction.get_many(keys), strict=True)
+            existing = [(key, value) for key, value in stored_pairs if value is not None]
+            rows = zip(each(existing), scan.reader.read(existing, run), strict=True)
             passed = dict(pair for pair, row in rows if scan.passing([row], run))
             keys = list(passed)
         note_first_locks(keys, run)
-        alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
-        held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
+        single_lock = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
+        held = [single_lock] if single_lock else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
         transaction.row_locks.last_by_key = None  # the lock belongs to this statement, even if it writes nothing
         found: list[tuple[bytes, bytes]] = []
         hidden = transaction.writes.hidden
@@ -330,13 +330,13 @@ class LockedSource:
                     [stored] = await transaction.get_many([lock.key])
                 if stored is not None:
                     found.append((lock.key, stored))
-        locked = _locked_rows(scan, found, run)
+        locked = _decode_locked(scan, found, run)
         if scan.filter is None:
             return locked
         # A newer version can have the same bytes but a different xmin.
-        same = set() if scan.reader.reads_versions else {key for key, value in found if passed[key] == value}
-        return [(key, row) for key, row in each(locked) if key in same or scan.passing([row], run)]
+        unchanged = set() if scan.reader.reads_versions else {key for key, value in found if passed[key] == value}
+        return [(key, row) for key, row in each(locked) if key in unchanged or scan.passing([row], run)]
 
 
-def _locked_rows(scan: TableScanOperator, pairs: list[tuple[bytes, bytes]], run: Run) -> list[tuple[bytes, Row]]:
+def _decode_locked(scan: TableScanOperator, pairs: list[tuple[bytes, bytes]], run: Run) -> list[tuple[bytes, Row]]:
     return [(pair[0], row) for pair, row in zip(pairs, scan.reader.read(pairs, run, are_locked=True), strict=True)]

@@ -62,9 +62,9 @@ class Merge(Change):
         merged = node.merged
         plan = compiler.compile(merged.plan)
         self._merged = CteOperator(merged.name, plan, None, merged.union_all, merged.types, modifies=False)
-        self._key, self._which = plan.layout[node.key], plan.layout[node.which]
+        self._key, self._clause_offset = plan.layout[node.key], plan.layout[node.which]
         self._changes = dict(zip(node.places, changes, strict=True))
-        self._strengths = {place: _strength_of(self._changes[place]).value for place in node.changing}
+        self._strengths = {clause: _strength_of(self._changes[clause]).value for clause in node.changing}
         """The row lock strength of each clause that updates or deletes."""
 
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
@@ -96,12 +96,12 @@ class Merge(Change):
         for key, strength in self._wanted([candidate], seen, run):
             if await _lock_in_order({key: LockStrength(strength)}, run):
                 raise Restart
-        return candidate if candidate[self._which] in self._changes else None
+        return candidate if candidate[self._clause_offset] in self._changes else None
 
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
         """Pass one row to its clause."""
         run.ctes[self._merged.name] = [[row]]
-        return await self._changes[row[self._which]].change_rows(run)
+        return await self._changes[row[self._clause_offset]].change_rows(run)
 
     async def _change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         with closing(CteRows(self._merged, run)) as rows:
@@ -117,30 +117,30 @@ class Merge(Change):
         name, count = self._merged.name, 0
         result: Sequence[Row] = []
         for batch in await rows_of(run, name):
-            for place, rows in groupby(batch, itemgetter(self._which)):
-                if place in self._changes:
+            for clause, rows in groupby(batch, itemgetter(self._clause_offset)):
+                if clause in self._changes:
                     run.ctes[name] = [list(rows)]
-                    done, returned = await self._changes[place].change_rows(run)
+                    done, returned = await self._changes[clause].change_rows(run)
                     count += done
                     result = run.spools.extended(result, returned)
         return count, result
 
     async def _lock(self, run: Run) -> None:
         """Lock the rows that will be modified. Raises Restart, or 21000 if a row would be modified twice."""
-        wanted: Sequence[tuple[bytes, int]] = []
+        to_lock: Sequence[tuple[bytes, int]] = []
         seen = KeySet(run.spools)
         for batch in await rows_of(run, self._merged.name):
-            wanted = run.spools.extended(wanted, self._wanted(batch, seen, run))
+            to_lock = run.spools.extended(to_lock, self._wanted(batch, seen, run))
             await run.changed()
         changed = False
-        for portion in portions(wanted, BATCH_ROWS):
+        for portion in portions(to_lock, BATCH_ROWS):
             changed |= await _lock_in_order({key: LockStrength(strength) for key, strength in portion}, run)
         if changed:
             raise Restart
 
     def _wanted(self, batch: Sequence[Row], seen: KeySet, run: Run) -> list[tuple[bytes, int]]:
         """Return the key and lock strength of each row to modify. Raises 21000 if a row would be modified twice."""
-        rows = [row for row in batch if row[self._which] in self._strengths]
+        rows = [row for row in batch if row[self._clause_offset] in self._strengths]
         keys = [row[self._key] for row in rows]
         untouched = run.written.absent(keys) if run.written else keys  # not yet modified by a CTE
         if len(seen.fresh(untouched)) < len(keys):
@@ -149,22 +149,22 @@ class Merge(Change):
                 "21000",
                 hint="Ensure that not more than one source row matches any one target row.",
             )
-        return [(row[self._key], self._strengths[row[self._which]]) for row in rows]
+        return [(row[self._key], self._strengths[row[self._clause_offset]]) for row in rows]
 
 
 def _strength_of(change: TableOperator | ThroughTriggers) -> LockStrength:
     return change.updater.strength if isinstance(change, Update) else LockStrength.UPDATE
 
 
-async def _lock_in_order(wanted: Mapping[bytes, LockStrength], run: Run) -> bool:
+async def _lock_in_order(strengths: Mapping[bytes, LockStrength], run: Run) -> bool:
     """Lock each row with its strength, and return whether any has changed since the snapshot."""
     transaction, changed = run.transaction, False
     await transaction.escalate_if_due()
-    note_first_locks(wanted, run)
+    note_first_locks(strengths, run)
     try:
-        if len(set(wanted.values())) > 1:
-            await ask_ahead(transaction, {key: PLAIN[strength] for key, strength in wanted.items()})
-        for strength, keys in groupby(each(wanted), wanted.__getitem__):
+        if len(set(strengths.values())) > 1:
+            await ask_ahead(transaction, {key: PLAIN[strength] for key, strength in strengths.items()})
+        for strength, keys in groupby(each(strengths), strengths.__getitem__):
             held = await transaction.lock(list(keys), strength, WaitPolicy.FOUND)
             changed = changed or any(lock.changed for lock in held)
     finally:

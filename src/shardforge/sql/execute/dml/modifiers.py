@@ -36,12 +36,12 @@ class Tests(NamedTuple):
 NO_TESTS = Tests()
 
 
-def check_untouched(key: bytes, run: Run, done: str) -> None:
+def check_untouched(key: bytes, run: Run, verb: str) -> None:
     """Raise 27000 if a function or trigger of the statement has already modified this row."""
     hidden = run.transaction.writes.hidden
     if hidden and key in hidden:
         raise QueryError(
-            f"tuple to be {done} was already modified by an operation triggered by the current command",
+            f"tuple to be {verb} was already modified by an operation triggered by the current command",
             "27000",
             hint="Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
         )
@@ -78,21 +78,21 @@ class Modifier:
     async def completed(self, rows: Sequence[Row], run: Run) -> list[Row]:
         """Compute generated columns and check the rows. On 42501, 23502 or 23514, `run.failed` is the row's offset."""
         rules = self._rules
-        made: list[Row] = []
+        result: list[Row] = []
         step = rules.completed if self._policies is None else rules.computed
         try:
             for row in rows:
-                made.append(step(row, run))  # noqa: PERF401 - the length of the list identifies the failing row
+                result.append(step(row, run))  # noqa: PERF401 - the length of the list identifies the failing row
         except DatabaseError:
-            run.failed = len(made)
+            run.failed = len(result)
             raise
         if self._policies is not None:
-            await self._policies.check(made, run)
-            for offset, row in enumerate(made):
+            await self._policies.check(result, run)
+            for offset, row in enumerate(result):
                 run.failed = offset
                 rules.check(row, run)
             run.failed = None
-        return made
+        return result
 
     async def before_insert(self, row: Row, run: Run) -> Row | None:
         """Fire BEFORE INSERT triggers and return the resulting row, or None if they skip it. Can raise 23514."""
@@ -172,26 +172,26 @@ class Updater(Modifier):
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
         """Apply the changes, and return each with the row that was stored, or None if a trigger skipped it."""
         target = self.target
-        done: Sequence[Changed] = []
-        apart = self.in_turn or target.is_watched
-        if apart or (isinstance(target, PartitionedTarget) and target.moves_in_turn(changes, run)):
+        applied: Sequence[Changed] = []
+        row_by_row = self.in_turn or target.is_watched
+        if row_by_row or (isinstance(target, PartitionedTarget) and target.moves_in_turn(changes, run)):
             for portion in portions(changes):
-                done = run.spools.extended(done, [Changed(c.key, c.old, await self.one(c, run)) for c in portion])
+                applied = run.spools.extended(applied, [Changed(c.key, c.old, await self.one(c, run)) for c in portion])
                 await run.changed()
-            return done
+            return applied
         for portion in portions(changes):
-            if done:
+            if applied:
                 await run.changed()
             try:
                 rows = await self._replacements(portion, run)
             except DatabaseError as error:
-                if not done and (earlier := rows_before(error, run)):
+                if not applied and (earlier := rows_before(error, run)):
                     await self.many(portion[:earlier], run)  # one of these rows may fail a later step
                 raise
             made = [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
-            done = run.spools.extended(done, made)
-        await self._write(done, run)
-        return done
+            applied = run.spools.extended(applied, made)
+        await self._write(applied, run)
+        return applied
 
     async def one(self, change: Changed, run: Run) -> Row | None:
         """Apply one change and return the stored row, if any.
@@ -273,13 +273,13 @@ class Deleter(Modifier):
         if not self.in_turn and not self.target.is_watched:
             await self._write(changes, run)
             return changes
-        gone: Sequence[Changed] = []
+        deleted: Sequence[Changed] = []
         for portion in portions(changes):
             for change in portion:
                 if await self.one(change, run):
-                    gone = run.spools.extended(gone, [change])
+                    deleted = run.spools.extended(deleted, [change])
             await run.changed()
-        return gone
+        return deleted
 
     async def one(self, change: Changed, run: Run) -> bool:
         """Delete one row, unless a trigger skips it. Can raise 27000."""

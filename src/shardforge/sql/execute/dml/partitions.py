@@ -20,7 +20,7 @@ from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.effects import BESIDE_WRITES
+from shardforge.sql.bind.effects import FORCES_ROW_BY_ROW
 from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
@@ -55,7 +55,7 @@ def tables_of(change: TableChange) -> Iterator[TableChange]:
 class Partition:
     """A leaf partition, and the mapping between its rows and those of the statement's target table."""
 
-    def __init__(self, above: Target, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...]) -> None:
+    def __init__(self, root: Target, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...]) -> None:
         self.target = Target(change)
         self.attnums = attnums
         """Maps the target table's column numbers to the partition's."""
@@ -63,29 +63,29 @@ class Partition:
         """The tables on the path from the target table (exclusive) to this partition (inclusive)."""
         self.between = frozenset([table.id for table in path[:-1]])
         """The partitioned tables between the target table and this partition."""
-        theirs, own = above.writer, self.target.writer
+        root_writer, writer = root.writer, self.target.writer
         self._oid = change.table.id
-        back = {there: here for here, there in self.attnums.items()}
-        width = len(theirs.attnums)
-        places = [theirs.position.get(back.get(attnum, 0), width) for attnum in own.attnums]
-        self._down = None if places == list(range(width)) else picker(places)
-        width = len(own.attnums)
-        places = [
-            width + 1 if attnum == OWNER_COLUMN else own.position.get(self.attnums.get(attnum, 0), width)
-            for attnum in theirs.attnums
+        to_root = {partition_attnum: root_attnum for root_attnum, partition_attnum in self.attnums.items()}
+        width = len(root_writer.attnums)
+        offsets = [root_writer.position.get(to_root.get(attnum, 0), width) for attnum in writer.attnums]
+        self._down = None if offsets == list(range(width)) else picker(offsets)
+        width = len(writer.attnums)
+        offsets = [
+            width + 1 if attnum == OWNER_COLUMN else writer.position.get(self.attnums.get(attnum, 0), width)
+            for attnum in root_writer.attnums
         ]
-        self._up = None if places == list(range(width)) else picker(places)
-        self._number = own.position.get(ROWID_COLUMN)
+        self._up = None if offsets == list(range(width)) else picker(offsets)
+        self._number = writer.position.get(ROWID_COLUMN)
         self._storage_id = change.table.storage_id or change.table.id
         self._table_of: Callable[[bytes], int | None] | None = None
-        self.target.rules.shown_above = lambda row, ctx: above.rules.shown(self.up(row), ctx)
+        self.target.rules.shown_above = lambda row, ctx: root.rules.shown(self.up(row), ctx)
 
     def down(self, row: Row) -> Row:
         """Convert a row from the target table's layout to the partition's. A new row gets row number 0."""
-        made = row if self._down is None else tuple(self._down((*row, None)))
-        if self._number is not None and made[self._number] is None:
-            made = (*made[: self._number], 0, *made[self._number + 1 :])
-        return made
+        converted = row if self._down is None else tuple(self._down((*row, None)))
+        if self._number is not None and converted[self._number] is None:
+            converted = (*converted[: self._number], 0, *converted[self._number + 1 :])
+        return converted
 
     def up(self, row: Row) -> Row:
         """Convert a row from the partition's layout to the target table's."""
@@ -103,15 +103,15 @@ class Partition:
 
     async def insert(self, rows: Sequence[Row], run: Run) -> list[bytes]:
         """Insert rows in the target table's layout, allocating row numbers if the partition uses them."""
-        made = [self.down(row) for row in rows]
+        converted = [self.down(row) for row in rows]
         if self._number is not None:
             numbers = run.exec.row_numbers
             assert numbers is not None, "a session with tables has row numbers"
-            is_placed = self.target.table.sharding.kind == "hash" and len(made) <= NEAR_ROWS_MAX
-            for offset, row in enumerate(made):
-                number = await numbers.rowid(self._storage_id, run.exec.transaction if is_placed else None)
-                made[offset] = (*row[: self._number], number, *row[self._number + 1 :])
-        return await self.target.insert(made, run, numbered=self._number is not None)
+            allocate_near = self.target.table.sharding.kind == "hash" and len(converted) <= NEAR_ROWS_MAX
+            for offset, row in enumerate(converted):
+                number = await numbers.rowid(self._storage_id, run.exec.transaction if allocate_near else None)
+                converted[offset] = (*row[: self._number], number, *row[self._number + 1 :])
+        return await self.target.insert(converted, run, numbered=self._number is not None)
 
 
 class _Level:
@@ -144,7 +144,7 @@ class _Level:
 
     async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
         """Lock and plan the partitions of these rows that the plan omits."""
-        for oid, own in self._by_partition(rows, run).items():
+        for oid, partition_rows in self._by_partition(rows, run).items():
             if oid in self._parts.changes:
                 found = self._below(oid)
             else:
@@ -153,7 +153,7 @@ class _Level:
                     reached[oid] = await self._reach(oid, run, updates=updates)
                 found = reached[oid]
             if isinstance(found, _Level):
-                await found.reach(own, run, updates=updates)
+                await found.reach(partition_rows, run, updates=updates)
 
     def _by_partition(self, rows: Sequence[Row], run: Run) -> dict[int, list[Row]]:
         found: dict[int, list[Row]] = {}
@@ -167,13 +167,13 @@ class _Level:
         return found
 
     async def _reach(self, oid: int, run: Run, *, updates: bool) -> Partition | _Level:
-        known = self._reached.get(oid)
-        planned = await run.exec.session.reach_partition(oid, None if known is None else known[0], updates=updates)
-        if known is None or known[0] is not planned:
+        cached = self._reached.get(oid)
+        planned = await run.exec.session.reach_partition(oid, None if cached is None else cached[0], updates=updates)
+        if cached is None or cached[0] is not planned:
             change = planned.change
-            self._named.has_reached_watched |= bool(change.effects() & BESIDE_WRITES)
-            known = self._reached[oid] = planned, self._made(change, attnums_by_name(self._change.table, change.table))
-        return known[1]
+            self._named.has_reached_watched |= bool(change.effects() & FORCES_ROW_BY_ROW)
+            cached = self._reached[oid] = planned, self._made(change, attnums_by_name(self._change.table, change.table))
+        return cached[1]
 
     def all(self) -> Iterator[Partition]:
         """Yield every leaf partition below this level."""
@@ -299,17 +299,17 @@ class PartitionedTarget(Target):
         """Whether rows must be updated one at a time, because a row changes partition and there are triggers or
         incoming foreign keys.
         """
-        followed = self.fires or any(part.referencing for part in self._tables)
-        return followed and any(self.leaves_partition(change, run) for change in each(changes))
+        is_observable = self.fires or any(part.referencing for part in self._tables)
+        return is_observable and any(self.leaves_partition(change, run) for change in each(changes))
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
         """Replace locked rows, moving them between partitions if needed. Not valid if `moves_in_turn` is true."""
         spools = run.spools
         moved: Sequence[Row] = []
-        for partition, own in self._by_old_row(changes, run):
+        for partition, partition_changes in self._by_old_row(changes, run):
             staying: Sequence[Changed] = []
             leaving: Sequence[Changed] = []
-            for key, old, new in each(own):
+            for key, old, new in each(partition_changes):
                 assert old is not None, "an update has both rows"
                 assert new is not None, "an update has both rows"
                 if self.of_row(new, run) is partition:
@@ -318,8 +318,8 @@ class PartitionedTarget(Target):
                     leaving = spools.extended(leaving, [Changed(key, partition.down(old), None)])
                     moved = spools.extended(moved, [new])
             if leaving:
-                for some in portions(leaving, BATCH_ROWS):
-                    await lock_for_removal([one.key for one in each(some)], run)
+                for batch in portions(leaving, BATCH_ROWS):
+                    await lock_for_removal([one.key for one in each(batch)], run)
                 await partition.target.delete(leaving, run)
             if staying:
                 await partition.target.update(staying, partition.columns(assigned), run)
@@ -330,12 +330,12 @@ class PartitionedTarget(Target):
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Remove locked rows from their partitions."""
         for partition, own in self._by_old_row(changes, run):
-            gone = run.spools.of(Changed(change.key, partition.down(change.old or ()), None) for change in own)
-            await partition.target.delete(gone, run)
+            deletions = run.spools.of(Changed(change.key, partition.down(change.old or ()), None) for change in own)
+            await partition.target.delete(deletions, run)
 
     def _by_old_row(self, changes: Sequence[Changed], run: Run) -> Iterator[tuple[Partition, Sequence[Changed]]]:
         found: dict[Partition, Sequence[Changed]] = {}
-        for partition, own in groupby(each(changes), lambda change: self.of_old_row(change, run)):
-            found[partition] = run.spools.extended(found.get(partition, []), own)
+        for partition, group in groupby(each(changes), lambda change: self.of_old_row(change, run)):
+            found[partition] = run.spools.extended(found.get(partition, []), group)
         for partition in list(found):
             yield partition, found.pop(partition)

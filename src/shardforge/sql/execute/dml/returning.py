@@ -60,10 +60,10 @@ class Returning:
         if self._plan is not None:
             run.memo[self._given] = run.spools.of(tuple(self._pick(row)) for row in combined)
             return await spooled(self._plan.open(run), run)
-        left = iter(combined)
+        remaining = iter(combined)
         result: Sequence[Row] = []
-        while some := list(islice(left, BATCH_ROWS)):
-            result = run.spools.extended(result, self._project(some, run))
+        while batch := list(islice(remaining, BATCH_ROWS)):
+            result = run.spools.extended(result, self._project(batch, run))
         return result
 
 

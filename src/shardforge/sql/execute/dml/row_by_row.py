@@ -54,7 +54,7 @@ class RowByRow(Cursor):
         """If `announced` is set, the cursor also fires the statement-level triggers."""
         self._change = change
         self._run = run
-        self._announced = announced
+        self._fires_statement_triggers = announced
         self._source: Cursor | None = None
         self._seen = KeySet(run.spools)
         self._count = 0
@@ -62,7 +62,7 @@ class RowByRow(Cursor):
     async def next(self, goal: int) -> list[Row] | None:
         change, run = self._change, self._run
         if self._source is None:
-            if self._announced:
+            if self._fires_statement_triggers:
                 await change.begin(run)
             self._source = BatchLimiter(await change.open_source(run), singly=True)
         while (candidates := await self._source.next(ALL_ROWS)) is not None:
@@ -74,7 +74,7 @@ class RowByRow(Cursor):
                 return list(returned)
         self.close()
         run.memo[change] = self._count
-        if self._announced:
+        if self._fires_statement_triggers:
             await change.end(run)
         return None
 

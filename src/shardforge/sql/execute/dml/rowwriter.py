@@ -112,15 +112,15 @@ class IndexWriter:
         types = {column.id: column.type_oid for column in table.columns}
         self.types = [types.get(part.column_id, part.type_oid) for part in index.columns]
         """The types of the indexed values."""
-        self._shown = self._reader(position, layout, expressions)
+        self._raw_values = self._reader(position, layout, expressions)
         keys = [part.recorded_sort_keys for part in index.columns]
-        self._values = _keyed(self._shown, keys, self.types) if any(keys) else self._shown
+        self._values = _keyed(self._raw_values, keys, self.types) if any(keys) else self._raw_values
         self.shard = picker([position[attnum] for attnum in self.space.shard_key])
         """Extracts a row's shard key values, if the index's keys start with the shard key."""
         self._primary = picker([position[part.column_id] for part in table.indexes[0].columns])
         self._predicate = None if predicate is None else compile_expression(predicate, layout)
         if not index.is_computable:
-            self._predicate = _refusing(index)
+            self._predicate = _failing_predicate(index)
         self._is_guarded = index.guarded
         self._delete_only = index.state == "delete_only"
         self._is_stale = index.state == "stale"
@@ -146,7 +146,7 @@ class IndexWriter:
         functions: list[Function] = []
         for part, expression in zip(parts, expressions, strict=True):
             if expression is None:
-                functions.append(_at(position[part.column_id]))
+                functions.append(_column_getter(position[part.column_id]))
             else:
                 functions.append(compile_expression(expression, layout))
         return lambda row, ctx: [function(row, ctx) for function in functions]
@@ -194,8 +194,8 @@ class IndexWriter:
         if not self.inverted or self._delete_only:
             before, after = self.old_entries(old, ctx), self.entries(new, ctx)
             return ((), ()) if before == after else (before, after)
-        had, has = self._keys_of_terms(old, ctx), self._keys_of_terms(new, ctx)
-        return _entries_without(had, has), _entries_without(has, had)
+        old_keys, new_keys = self._keys_of_terms(old, ctx), self._keys_of_terms(new, ctx)
+        return _entries_without(old_keys, new_keys), _entries_without(new_keys, old_keys)
 
     def _has_same_inputs(self, old: Row, new: Row) -> bool:
         """Whether two rows certainly have identical values in `columns`.
@@ -222,12 +222,12 @@ class IndexWriter:
         """
         return Entry(entry.key, unique=True) if self._is_guarded else entry
 
-    def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
+    def add_removals(self, rows: Sequence[Row], ctx: Any, removals: RowWrites) -> None:
         """Add the deletions of the entries that stored rows may have."""
         for offset, row in enumerate(rows):
-            self._add(row, offset, None, ctx, gone)
+            self._add(row, offset, None, ctx, removals)
 
-    def _add(self, row: Row, place: int, value: bytes | None, ctx: Any, into: RowWrites) -> None:
+    def _add(self, row: Row, offset: int, value: bytes | None, ctx: Any, into: RowWrites) -> None:
         """Add a write of `value` under each of the row's entries."""
         writes = into.writes
         if self.inverted:
@@ -238,11 +238,11 @@ class IndexWriter:
         if entry is not None:
             if value is not None and self._is_stale:
                 raise _being_rebuilt(self.index)
-            into.add(entry if value is not None else self.leaving(entry), value, place)
+            into.add(entry if value is not None else self.leaving(entry), value, offset)
 
     def values(self, row: Row, ctx: Any) -> Sequence[Any]:
         """The indexed values of a row, for messages."""
-        return self._shown(row, ctx)  # type: ignore[no-any-return]
+        return self._raw_values(row, ctx)  # type: ignore[no-any-return]
 
 
 def _inputs(
@@ -266,7 +266,7 @@ def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> 
     return lambda row, ctx: keyed(values(row, ctx))
 
 
-def _refusing(index: Index) -> Function:
+def _failing_predicate(index: Index) -> Function:
     """Return a predicate that always raises an error, because a computed entry might differ from the stored one."""
     return lambda row, ctx: _refuse(index)
 
@@ -289,7 +289,7 @@ def _being_rebuilt(index: Index) -> QueryError:
     )
 
 
-def _at(offset: int) -> Function:
+def _column_getter(offset: int) -> Function:
     return lambda row, ctx: row[offset]
 
 

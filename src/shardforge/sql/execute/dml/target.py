@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.effects import BESIDE_WRITES
+from shardforge.sql.bind.effects import FORCES_ROW_BY_ROW
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Trigger
 from shardforge.sql.catalog.indexes import Index
@@ -78,10 +78,10 @@ class _Arriving(NamedTuple):
     entries: list[Entry]
 
 
-_NOTHING: Final = _Leaving()
+_NO_OLD_KEYS: Final = _Leaving()
 
 
-def _until_repeated(keys: list[bytes]) -> list[bytes]:
+def _before_first_duplicate(keys: list[bytes]) -> list[bytes]:
     """Return the keys that precede the first duplicate."""
     distinct = list(dict.fromkeys(keys))
     if len(distinct) == len(keys):
@@ -113,7 +113,7 @@ class Target:
 
         Rows must then be written one at a time.
         """
-        return bool(self.change.effects() & BESIDE_WRITES)
+        return bool(self.change.effects() & FORCES_ROW_BY_ROW)
 
     @cached_property
     def features(self) -> Feature:
@@ -146,14 +146,14 @@ class Target:
         if not new.unique:
             return
         new.sort_by_rows()
-        distinct = _until_repeated(new.unique)
-        taken = await run.transaction.lock_new(distinct)
-        at = len(distinct) if taken is None else distinct.index(taken)
+        distinct = _before_first_duplicate(new.unique)
+        occupied = await run.transaction.lock_new(distinct)
+        at = len(distinct) if occupied is None else distinct.index(occupied)
         if at < len(new.unique):
             run.failed = new.places[at]
-            raise self._duplicate(next(islice(rows, run.failed, None)), new.unique[at], run)
+            raise self._duplicate_key_error(next(islice(rows, run.failed, None)), new.unique[at], run)
 
-    def _duplicate(self, row: Row, key: bytes, run: Run) -> QueryError:
+    def _duplicate_key_error(self, row: Row, key: bytes, run: Run) -> QueryError:
         return unique_violation(self.change, self.writer, self.index_of(row, key, run), row, run)
 
     def index_of(self, row: Row, key: bytes, run: Run) -> Index:
@@ -188,7 +188,7 @@ class Target:
 
     def indexes_of_update(self, assigned: frozenset[int]) -> list[IndexWriter]:
         """Return the indexes whose entries an update of these columns can change, if the row key stays the same."""
-        return self._touched(self.affected(assigned).changed, moves=False)
+        return self._affected_indexes(self.affected(assigned).changed, moves=False)
 
     def features_of_update(self, assigned: frozenset[int]) -> Feature:
         """Return `features` without the indexes and foreign keys that an update of these columns cannot affect."""
@@ -196,7 +196,7 @@ class Target:
         keys = present(
             (FOREIGN_KEYS, any(changed.intersection(one.key.columns) for one in change.references)),
             (Feature.REFERENCED, any(changed.intersection(one.key.target_columns) for one in change.referencing)),
-            (Feature.NEW_ROW_KEY, self._moves(changed)),
+            (Feature.NEW_ROW_KEY, self._changes_row_key(changed)),
         )
         indexes = features_of_indexes(one.index for one in self.indexes_of_update(assigned))
         return self.features & ~(FOREIGN_KEYS | Feature.REFERENCED | INDEXES) | keys | indexes
@@ -204,19 +204,19 @@ class Target:
     def keeps_keys(self, old: Row, new: Row, assigned: frozenset[int], ctx: Any) -> bool:
         """Whether an update of these columns leaves a row's key and unique entries unchanged."""
         attnums = self.affected(assigned).changed
-        if self._moves(attnums) and self.writer.row_key(old) != self.writer.row_key(new):
+        if self._changes_row_key(attnums) and self.writer.row_key(old) != self.writer.row_key(new):
             return False
-        for index in self._touched(attnums, moves=False):
+        for index in self._affected_indexes(attnums, moves=False):
             if index.index.unique and any(index.changed_entries(old, new, ctx)):
                 return False
         return True
 
-    def _moves(self, attnums: frozenset[int]) -> bool:
+    def _changes_row_key(self, attnums: frozenset[int]) -> bool:
         """Whether changing these columns can change the row key."""
         primary = self.writer.primary
         return not attnums.isdisjoint(self.writer.key_columns) or not attnums.isdisjoint(primary.shard_key)
 
-    def _touched(self, attnums: frozenset[int], *, moves: bool) -> list[IndexWriter]:
+    def _affected_indexes(self, attnums: frozenset[int], *, moves: bool) -> list[IndexWriter]:
         """Return the indexes whose entries can change with these columns."""
         return [index for index in self.writer.indexes if moves or not attnums.isdisjoint(index.columns)]
 
@@ -229,8 +229,8 @@ class Target:
         self._check_identity("update")
         affected = self.affected(assigned)
         attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
-        moves = self._moves(attnums)
-        touched = self._touched(attnums, moves=moves)
+        moves = self._changes_row_key(attnums)
+        touched = self._affected_indexes(attnums, moves=moves)
         if not moves and not touched:
             if self.journal is not None:
                 await self.journal.update(changes, touched, run)
@@ -241,7 +241,7 @@ class Target:
                     self._overwrite(portion, run)
                     await run.changed()
         else:
-            await self._move(changes, touched, run)
+            await self._update_with_keys(changes, touched, run)
         run.exec.usage.of(self.table.id).updated += len(changes)
         if self.has_after_work:
             await self.queue_after(UPDATE, changes, run, affected)
@@ -264,29 +264,29 @@ class Target:
         encode = self.writer.encode
         run.put_rows(self.table, ((change.key, encode(change.new or ())) for change in changes))
 
-    async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
+    async def _update_with_keys(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Write rows whose key or index entries can change. All old keys are deleted before any new key is written."""
         if len(changes) <= BATCH_ROWS:  # one round trip locks the old keys and the new ones
-            leaving, arriving = await self._differences(changes, touched, run)
+            leaving, arriving = await self._key_differences(changes, touched, run)
             await self._lock(changes, leaving, arriving, run)
             if self.journal is not None:  # after locking, because a statement that has written cannot be retried
                 await self.journal.update(changes, touched, run)
-            await self._take_away(leaving, run)
-            await self._bring(changes, arriving, run)
+            await self._delete_old_keys(leaving, run)
+            await self._write_new_keys(changes, arriving, run)
             return
         if self.journal is not None:
             await self.journal.update(changes, touched, run)
-        waiting: Sequence[_Arriving] = []
+        pending_arrivals: Sequence[_Arriving] = []
         for batch in portions(changes, BATCH_ROWS):
-            leaving, arriving = await self._differences(batch, touched, run)
+            leaving, arriving = await self._key_differences(batch, touched, run)
             await self._lock(batch, leaving, [_Arriving(change.key, []) for change in batch], run)
-            await self._take_away(leaving, run)
-            waiting = run.spools.extended(waiting, arriving)
-        for some, batch in zip(portions(waiting, BATCH_ROWS), portions(changes, BATCH_ROWS), strict=True):
-            await self._lock(batch, [_NOTHING] * len(batch), some, run)
-            await self._bring(batch, some, run)
+            await self._delete_old_keys(leaving, run)
+            pending_arrivals = run.spools.extended(pending_arrivals, arriving)
+        for arrivals, batch in zip(portions(pending_arrivals, BATCH_ROWS), portions(changes, BATCH_ROWS), strict=True):
+            await self._lock(batch, [_NO_OLD_KEYS] * len(batch), arrivals, run)
+            await self._write_new_keys(batch, arrivals, run)
 
-    async def _differences(
+    async def _key_differences(
         self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run
     ) -> tuple[list[_Leaving], list[_Arriving]]:
         leaving: list[_Leaving] = []
@@ -308,7 +308,7 @@ class Target:
                     own = await self._own_entries(before, key, run) if index.shares_keys else before
                     removed += map(index.leaving, own)
                 added += after
-            leaving.append(_Leaving(removed, is_referable) if removed else _NOTHING)
+            leaving.append(_Leaving(removed, is_referable) if removed else _NO_OLD_KEYS)
             arriving.append(_Arriving(new_key, added))
         return leaving, arriving
 
@@ -326,14 +326,14 @@ class Target:
 
         Can raise 23505 or Restart.
         """
-        freed = {entry.key for gone in each(leaving) for entry in gone.entries if entry.unique}
-        wanted: list[KeyChange] = []
+        freed = {entry.key for old_keys in each(leaving) for entry in old_keys.entries if entry.unique}
+        key_changes: list[KeyChange] = []
         owners: dict[bytes, Row] = {}
         repeated: tuple[Row, bytes] | None = None
-        for change, gone, (row_key, added) in zip(each(changes), leaving, arriving, strict=True):
-            old = [change.key] if gone.is_referable else []
+        for change, old_keys, (row_key, added) in zip(each(changes), leaving, arriving, strict=True):
+            old = [change.key] if old_keys.is_referable else []
             if freed:
-                old += [entry.key for entry in gone.entries if entry.unique and entry.key != change.key]
+                old += [entry.key for entry in old_keys.entries if entry.unique and entry.key != change.key]
             new: list[bytes] = []
             for key, is_unique in added if row_key == change.key else [Entry(row_key, unique=True), *added]:
                 if not is_unique:
@@ -345,23 +345,23 @@ class Target:
                 if key not in freed:
                     new.append(key)
             if old or new:
-                wanted.append(KeyChange(change.key, old, new))
+                key_changes.append(KeyChange(change.key, old, new))
             if repeated is not None:
                 break
-        if wanted and (taken := await lock_keys(wanted, run)) is not None:
-            raise self._duplicate(owners[taken], taken, run)
+        if key_changes and (occupied := await lock_keys(key_changes, run)) is not None:
+            raise self._duplicate_key_error(owners[occupied], occupied, run)
         if repeated is not None:
-            raise self._duplicate(*repeated, run)
+            raise self._duplicate_key_error(*repeated, run)
 
-    async def _take_away(self, leaving: Sequence[_Leaving], run: Run) -> None:
-        removed: list[Entry] = Pile(entry for gone in each(leaving) for entry in gone.entries)
-        for some in portions(removed):
+    async def _delete_old_keys(self, leaving: Sequence[_Leaving], run: Run) -> None:
+        removed: list[Entry] = Pile(entry for old_keys in each(leaving) for entry in old_keys.entries)
+        for batch in portions(removed):
             run.put_all(
-                self.table, [(entry.key, None) for entry in some], [entry.key for entry in some if entry.unique]
+                self.table, [(entry.key, None) for entry in batch], [entry.key for entry in batch if entry.unique]
             )
             await run.changed()
 
-    async def _bring(self, changes: Sequence[Changed], arriving: Sequence[_Arriving], run: Run) -> None:
+    async def _write_new_keys(self, changes: Sequence[Changed], arriving: Sequence[_Arriving], run: Run) -> None:
         """Write the new rows, and their new entries."""
         added: list[tuple[Entry, bytes]] = Pile((entry, key) for key, entries in each(arriving) for entry in entries)
         for some in portions(added):
@@ -370,8 +370,8 @@ class Target:
             )
             await run.changed()
         encode = self.writer.encode
-        for portion, places in zip(portions(changes), portions(arriving), strict=True):
-            rows = zip(portion, places, strict=True)
+        for portion, arrivals in zip(portions(changes), portions(arriving), strict=True):
+            rows = zip(portion, arrivals, strict=True)
             run.put_rows(self.table, ((key, encode(change.new or ())) for change, (key, _) in rows))
             await run.changed()
 
@@ -401,20 +401,20 @@ class Target:
         self._check_identity("delete")
         run.exec.usage.of(self.table.id).deleted += len(changes)
         for portion in portions(changes):
-            gone, rows = RowWrites([]), [change.old or () for change in portion]
-            gone.writes += [(change.key, None) for change in portion]
+            removals, rows = RowWrites([]), [change.old or () for change in portion]
+            removals.writes += [(change.key, None) for change in portion]
             for index in self.writer.indexes:
                 if not index.shares_keys:
-                    index.add_removals(rows, run, gone)
+                    index.add_removals(rows, run, removals)
                     continue
                 for change, row in zip(portion, rows, strict=True):
                     for entry in await self._own_entries(index.old_entries(row, run), change.key, run):
-                        gone.add(entry, None)
-            if gone.unique:
-                await run.transaction.lock(gone.unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
+                        removals.add(entry, None)
+            if removals.unique:
+                await run.transaction.lock(removals.unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
             if self.journal is not None:
                 self.journal.delete(portion, run)
-            run.put_all(self.table, gone.writes, [change.key for change in portion] + gone.unique)
+            run.put_all(self.table, removals.writes, [change.key for change in portion] + removals.unique)
             await run.changed()
 
     # ---- triggers and foreign keys -----------------------------------------------------------------
@@ -448,16 +448,16 @@ class Target:
         if not (triggers or self.keys.any or self.deferrable.any):
             return
         incoming = [] if operation == INSERT else self.keys.affected(None if affected is None else affected.changed)
-        rivals = self.deferrable.any and self.keys.any and len(changes) <= ORDERED_ROWS_MAX
-        if len(changes) == 1 or not (triggers or rivals or any(one.child.fires for one in incoming)):
+        order_matters = self.deferrable.any and self.keys.any and len(changes) <= ORDERED_ROWS_MAX
+        if len(changes) == 1 or not (triggers or order_matters or any(one.child.fires for one in incoming)):
             await self._queue(operation, changes, run, incoming, triggers, alone=bool(triggers))
             return
-        apart = [one for one in incoming if one.acts_on_each(changes, run, between_triggers=bool(triggers))]
+        per_row_keys = [one for one in incoming if one.runs_row_by_row(changes, run, between_triggers=bool(triggers))]
         for one in incoming:
-            if one not in apart:
+            if one not in per_row_keys:
                 one.lose(changes, run)
         for change in each(changes):
-            await self._queue(operation, [change], run, apart, triggers, alone=bool(triggers) or rivals)
+            await self._queue(operation, [change], run, per_row_keys, triggers, alone=bool(triggers) or order_matters)
 
     def _after_triggers(self, operation: str, affected: Affected | None) -> list[Trigger]:
         columns = None if affected is None else affected.named

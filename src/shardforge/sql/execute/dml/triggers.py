@@ -89,7 +89,7 @@ class Triggers:
         self._places = [position[column.id] for column in columns] if position else []
         self._types = tuple(column.type_oid for column in columns)
         self._names = tuple(column.name for column in columns)
-        self._generated = [place for place, column in enumerate(columns) if column.generated is not None]
+        self._generated = [offset for offset, column in enumerate(columns) if column.generated is not None]
         self._old_tables = "".join(t.events for t in enabled if t.old_table)
         self._new_tables = "".join(t.events for t in enabled if t.new_table)
         self.captures = bool(self._old_tables or self._new_tables)
@@ -111,7 +111,7 @@ class Triggers:
         ]
 
     def _record(self, row: Row) -> Record:
-        return Record([row[place] for place in self._places], self._types, self._names)
+        return Record([row[offset] for offset in self._places], self._types, self._names)
 
     def _event(self, operation: str, old: Row | None = None, new: Row | None = None) -> Event:
         before, after = None if old is None else self._record(old), None if new is None else self._record(new)
@@ -146,12 +146,12 @@ class Triggers:
 
         It is cached with the plan, unless it refers to a `Transition`, which belongs to one execution.
         """
-        known = self._tasks if transition is None else run.memo
+        task_cache = self._tasks if transition is None else run.memo
         key = (self, trigger.name, operation, transition)
-        task: Task | None = known.get(key)
+        task: Task | None = task_cache.get(key)
         if task is None:
             task = Task(self._table.id, trigger, partial(self._fire_queued, trigger, operation, transition))
-            known[key] = task
+            task_cache[key] = task
         return task
 
     async def _fire_queued(
@@ -180,16 +180,16 @@ class Triggers:
     def capture(self, operation: str, run: Run, *, old: Iterable[Row] = (), new: Iterable[Row] = ()) -> None:
         """Add modified rows to the transition tables that a trigger reads. Can raise 53200."""
         if _LETTERS[operation] in self._old_tables:
-            self._hold(self._transition(operation, run), "old", old, run)
+            self._add_transition_rows(self._transition(operation, run), "old", old, run)
         if _LETTERS[operation] in self._new_tables:
-            self._hold(self._transition(operation, run), "new", new, run)
+            self._add_transition_rows(self._transition(operation, run), "new", new, run)
 
-    def _hold(self, transition: Transition, side: str, rows: Iterable[Row], run: Run) -> None:
+    def _add_transition_rows(self, transition: Transition, side: str, rows: Iterable[Row], run: Run) -> None:
         if side not in transition.accounts:
             transition.accounts[side] = run.spools.account()
         table = transition.old if side == "old" else transition.new
-        left = iter(rows)
-        while records := [self._record(row) for row in islice(left, ROWS)]:
+        remaining = iter(rows)
+        while records := [self._record(row) for row in islice(remaining, ROWS)]:
             transition.accounts[side].hold(records)
             table.extend(records)
             yield_point()
@@ -234,14 +234,14 @@ class Triggers:
         if trigger.condition is not None and not await routines.applies(trigger, event):
             return old if new is None else new
         if self._generated and operation == UPDATE and event.new is not None:
-            fields = [None if place in self._generated else value for place, value in enumerate(event.new)]
+            fields = [None if offset in self._generated else value for offset, value in enumerate(event.new)]
             event.new = Record(fields, self._types, self._names)  # generated after the triggers
         result = await routines.fire(trigger, event)
         if result is None or new is None:
             return None if result is None else old
         values = list(new)
-        for place, value in zip(self._places, result, strict=True):
-            values[place] = value
+        for offset, value in zip(self._places, result, strict=True):
+            values[offset] = value
         return tuple(values)
 
     async def after(

@@ -109,28 +109,28 @@ class Update(_OfLockedRows):
         """Return the number of updated rows, and the RETURNING rows."""
         if run.singly:
             return await change_row_by_row(self, run)
-        in_turn = self.updater.in_turn or bool(run.transaction.writes.hidden)
-        if self._in_portions and not in_turn:
+        row_by_row = self.updater.in_turn or bool(run.transaction.writes.hidden)
+        if self._in_portions and not row_by_row:
             return await self._source.each(run, self._change_portion), []
-        found = await self._source.rows(run, in_turn=in_turn)
+        found = await self._source.rows(run, in_turn=row_by_row)
         if not found:
             return 0, []
-        if in_turn:
+        if row_by_row:
             count, combined = await self._in_turn(found, run)
         else:
-            done = await self._together(found, run)
-            count = sum(change.new is not None for change in done) if self.target.fires else len(done)
-            combined = (new + row for (_, _, new), (_, row) in zip(done, found, strict=True) if new is not None)
+            applied = await self._update_batch(found, run)
+            count = sum(change.new is not None for change in applied) if self.target.fires else len(applied)
+            combined = (new + row for (_, _, new), (_, row) in zip(applied, found, strict=True) if new is not None)
         if self._returning is None or not count:
             return count, []
         return count, await self._returning.rows(combined, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Update a portion of rows whose keys do not change. The changes need not be kept until the end."""
-        await self._together(found, run)
+        await self._update_batch(found, run)
         await run.changed()
 
-    async def _together(self, found: Sequence[tuple[bytes, Row]], run: Run) -> Sequence[Changed]:
+    async def _update_batch(self, found: Sequence[tuple[bytes, Row]], run: Run) -> Sequence[Changed]:
         changes: Sequence[Changed] = []
         for portion in portions(found):
             if changes:
@@ -183,8 +183,8 @@ class Delete(_OfLockedRows):
         self._source = LockedSource(node.source, statement.key, LockStrength.UPDATE, compiler)
         layout = {column: offset for offset, column in enumerate(self._source.columns)}
         self._source.met = tests_of(node.met, layout, compiler, self.target.rules.shown)
-        places = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
-        self._stored = picker(places)
+        offsets = [layout[statement.row[attnum]] for attnum in self.target.writer.attnums]
+        self._stored = picker(offsets)
         self._returning = None if statement.returning is None else Returning(node, layout, compiler)
         features, fast_paths = self.target.features, compiler.fast_paths
         self._in_portions = self._returning is None and DELETE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
@@ -193,10 +193,10 @@ class Delete(_OfLockedRows):
         scan = self._source.by_key(self._returning)
         if scan is not None and DELETE_BY_KEY.allows(features, fast_paths=fast_paths):
             returning = None if self._returning is None else self._returning.single
-            self.one_row = DeleteByKey(scan, self.target, places, returning)
-        runs_through = not compiler.singly and self._source.met is None and not may_wait(rules_of(node.change))
-        if runs_through and LOCKS_AHEAD.allows(features, fast_paths=fast_paths):
-            self._source.locks = delete_locks_of(self.target, places)
+            self.one_row = DeleteByKey(scan, self.target, offsets, returning)
+        waits_only_for_locks = not compiler.singly and self._source.met is None and not may_wait(rules_of(node.change))
+        if waits_only_for_locks and LOCKS_AHEAD.allows(features, fast_paths=fast_paths):
+            self._source.locks = delete_locks_of(self.target, offsets)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
         """Return the number of deleted rows, and the RETURNING rows."""
@@ -210,9 +210,9 @@ class Delete(_OfLockedRows):
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
         """Delete one locked row."""
         key, source = row
-        is_gone = await self._deleter.one(Changed(key, tuple(self._stored(source)), None), run)
-        if not is_gone or self._returning is None:
-            return int(is_gone), []
+        is_deleted = await self._deleter.one(Changed(key, tuple(self._stored(source)), None), run)
+        if not is_deleted or self._returning is None:
+            return int(is_deleted), []
         return 1, await self._returning.rows([source], run)
 
     async def _delete(self, run: Run) -> tuple[int, Sequence[Row]]:
@@ -221,24 +221,24 @@ class Delete(_OfLockedRows):
         found = await self._source.rows(run)
         if not found:
             return 0, []
-        gone = await self._deleter.many(run.spools.of(self._gone(found)), run)
-        if self._returning is None or not gone:
-            return len(gone), []
-        sources = _sources_of(gone, found) if len(gone) < len(found) else (source for _, source in found)
-        return len(gone), await self._returning.rows(sources, run)
+        deleted = await self._deleter.many(run.spools.of(self._deletions(found)), run)
+        if self._returning is None or not deleted:
+            return len(deleted), []
+        sources = _sources_of(deleted, found) if len(deleted) < len(found) else (source for _, source in found)
+        return len(deleted), await self._returning.rows(sources, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
         """Delete a portion of rows that nothing else depends on."""
-        await self.target.delete(list(self._gone(found)), run)
+        await self.target.delete(list(self._deletions(found)), run)
         await run.changed()
 
-    def _gone(self, found: Sequence[tuple[bytes, Row]]) -> Iterator[Changed]:
+    def _deletions(self, found: Sequence[tuple[bytes, Row]]) -> Iterator[Changed]:
         stored = self._stored
         return (Changed(key, tuple(stored(row)), None) for key, row in found)
 
 
-def _sources_of(gone: Sequence[Changed], found: Sequence[tuple[bytes, Row]]) -> Iterator[Row]:
-    """Yield the source rows of `gone`, which is a subsequence of `found`."""
-    left = iter(found)
-    for change in gone:
-        yield next(source for key, source in left if key == change.key)
+def _sources_of(deleted: Sequence[Changed], found: Sequence[tuple[bytes, Row]]) -> Iterator[Row]:
+    """Yield the source rows of `deleted`, which is a subsequence of `found`."""
+    remaining = iter(found)
+    for change in deleted:
+        yield next(source for key, source in remaining if key == change.key)

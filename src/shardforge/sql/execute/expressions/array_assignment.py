@@ -63,7 +63,7 @@ def set_part(value: tuple[Any, ...], at: Sequence[int | None], part: Any) -> tup
     """Return a geometric value with one coordinate or corner replaced."""
     if len(at) != 1 or at[0] is None:
         raise QueryError("wrong number of array subscripts", "2202E")
-    place = at[0]
-    if not 0 <= place < len(value):
+    index = at[0]
+    if not 0 <= index < len(value):
         raise QueryError("array subscript out of range", "2202E")
-    return (*value[:place], part, *value[place + 1 :])
+    return (*value[:index], part, *value[index + 1 :])

@@ -46,7 +46,7 @@ def implementation_of(
     return found
 
 
-def _use(call: tree.Call) -> CallSite:
+def _call_site(call: tree.Call) -> CallSite:
     types = tuple(map(_actual_type, call.args))
     return CallSite(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
@@ -62,7 +62,7 @@ def _actual_type(argument: tree.Expression) -> int:
 def implementation_for(call: tree.Call, *, on_demand: bool = False) -> Implementation:
     """Return the Python implementation of a call. With `on_demand`, a result set is computed lazily if possible."""
     if call.proc >= FIRST_USER_OID:
-        return (stored_set if on_demand else stored_routine)(_use(call))
+        return (stored_set if on_demand else stored_routine)(_call_site(call))
     return implementation_of(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
@@ -92,15 +92,15 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     call = found.call
     compiled = [compile_expression(arg, layout) for arg in args]
     if expression.proc >= FIRST_USER_OID and not expression.strict:
-        use = _use(expression)
+        site = _call_site(expression)
 
         def call_lazily(row: Any, ctx: Any) -> Any:
             context: EvalContext = ctx.eval
-            return context.session.routines.call_lazily(use, lambda place: compiled[place](row, ctx))
+            return context.session.routines.call_lazily(site, lambda index: compiled[index](row, ctx))
 
         return call_lazily
     if expression.volatile == "v" and expression.proc < FIRST_USER_OID and of_node(expression) & IRREVERSIBLE:
-        return _with_context(partial(_irreversibly, found), compiled, strict=expression.strict)
+        return _with_context(partial(_call_irreversible, found), compiled, strict=expression.strict)
     if found.needs_context:
         # User routines skip the mypyc-compiled forms: they can recurse, and each such call would use C stack space.
         if expression.strict and len(args) in _STRICT_WITH_CONTEXT and expression.proc < FIRST_USER_OID:
@@ -117,7 +117,7 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     return _strict(call, compiled)
 
 
-def _irreversibly(function: Implementation, context: EvalContext, *values: Any) -> Any:
+def _call_irreversible(function: Implementation, context: EvalContext, *values: Any) -> Any:
     context.session.note_irreversible()
     return function.call(context, *values) if function.needs_context else function.call(*values)
 

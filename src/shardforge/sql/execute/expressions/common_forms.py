@@ -48,18 +48,18 @@ def _kept(function: _Function, ctx: Any) -> Any:
 
 def kept_in_session(function: _Function) -> _Function:
     """Like `kept`, but invalidated when the session's settings, timestamps or catalog change."""
-    return lambda row, ctx: _kept_in_session(function, ctx)
+    return lambda row, ctx: _cached_session_value(function, ctx)
 
 
-def _kept_in_session(function: _Function, ctx: Any) -> Any:
+def _cached_session_value(function: _Function, ctx: Any) -> Any:
     computed: Any = getattr(ctx, "computed", None)
     if computed is None:
         return function((), ctx)
     session = ctx.eval
     state: Any = (session.settings.version, session.statement_us, session.transaction_us, session.catalog)
-    known: Any = computed.get(function)
-    if known is not None and known[0] == state:
-        return known[1]
+    cached: Any = computed.get(function)
+    if cached is not None and cached[0] == state:
+        return cached[1]
     value = function((), ctx)
     computed[function] = (state, value)
     return value

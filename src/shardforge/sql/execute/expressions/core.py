@@ -22,10 +22,10 @@ type Function = Callable[[Any, Any], Any]
 type Compiler = Callable[[Any, Layout], Function]
 
 _COMPILERS: dict[type, Compiler] = {}
-_WITHOUT_WORK: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
-_KEPT_WHOLE: Final[Layout] = {}
+_TRIVIAL_NODES: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
+_INSIDE_CACHED: Final[Layout] = {}
 """A marker passed as the layout inside a cached subexpression, so that its parts are not cached again."""
-_AMID_ROWS: Final[Layout] = {}
+_INSIDE_VARYING: Final[Layout] = {}
 """A marker that replaces an empty layout inside an expression that varies between calls, as with an outer column.
 
 An empty layout would otherwise turn off the caching of its row-independent parts.
@@ -52,16 +52,16 @@ def compile_expression(expression: Expression, layout: Layout) -> Function:
     compiler = _COMPILERS.get(type(expression))
     if compiler is None:
         raise unsupported(f"an expression of kind {type(expression).__name__}")
-    if layout is _KEPT_WHOLE or type(expression) in _WITHOUT_WORK:
+    if layout is _INSIDE_CACHED or type(expression) in _TRIVIAL_NODES:
         return compiler(expression, layout)
     depends = dependence(expression)
     if depends is Dependence.ROW:
-        return compiler(expression, layout or _AMID_ROWS)
-    function = compiler(expression, _KEPT_WHOLE)
-    return once_for_run(function, depends) if layout or layout is _AMID_ROWS else function
+        return compiler(expression, layout or _INSIDE_VARYING)
+    function = compiler(expression, _INSIDE_CACHED)
+    return cached_per_run(function, depends) if layout or layout is _INSIDE_VARYING else function
 
 
-def once_for_run(function: Function, depends: Dependence) -> Function:
+def cached_per_run(function: Function, depends: Dependence) -> Function:
     """Wrap a row-independent function so that it is reevaluated only when something that it depends on changes."""
     return common_forms.kept(function) if depends is Dependence.PARAMETERS else common_forms.kept_in_session(function)
 

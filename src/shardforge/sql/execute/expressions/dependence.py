@@ -34,9 +34,9 @@ class Dependence(IntEnum):
 
 DEPTH_MAX: Final = 16
 """Expressions nested deeper count as row-dependent. The compiler asks at every level, so this keeps its cost linear."""
-_STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
+_SESSION_STABLE_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
 """The stable functions of these families read only the context that `Dependence.SESSION` covers."""
-_STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
+_SESSION_STABLE_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
 
 _OPERANDS: Final[dict[type, Callable[[Any], Collection[Any]]]] = {
     **dict.fromkeys(
@@ -61,29 +61,29 @@ _OPERANDS: Final[dict[type, Callable[[Any], Collection[Any]]]] = {
     tree.Case: lambda node: (node.subject, *chain.from_iterable(node.whens), node.otherwise),
     tree.Subscript: lambda node: (node.arg, *chain.from_iterable(node.subscripts)),
 }
-_GIVEN: Final = frozenset[type]((tree.Const, tree.Param, type(None)))
-_GIVEN_IN_CAST: Final = _GIVEN | {tree.Placeholder}
+_CONSTANT_LEAVES: Final = frozenset[type]((tree.Const, tree.Param, type(None)))
+_CONSTANT_LEAVES_IN_CAST: Final = _CONSTANT_LEAVES | {tree.Placeholder}
 
 
-def dependence(expression: Any, depth: int = 0, given: frozenset[type] = _GIVEN) -> Dependence:
-    """Return what an expression depends on. `given` lists the leaf types that do not depend on the row."""
+def dependence(expression: Any, depth: int = 0, constant_leaves: frozenset[type] = _CONSTANT_LEAVES) -> Dependence:
+    """Return what an expression depends on. `constant_leaves` lists the leaf types that do not depend on the row."""
     kind = type(expression)
     operands = _OPERANDS.get(kind)
     if operands is None or depth > DEPTH_MAX:
-        return Dependence.PARAMETERS if kind in given else Dependence.ROW
+        return Dependence.PARAMETERS if kind in constant_leaves else Dependence.ROW
     found = Dependence.PARAMETERS
     for operand in each(operands(expression)):
-        if type(operand) not in given:
-            found = max(found, dependence(operand, depth + 1, given))
+        if type(operand) not in constant_leaves:
+            found = max(found, dependence(operand, depth + 1, constant_leaves))
             if found is Dependence.ROW:
                 return found
     match expression:
         case tree.Call() | tree.DistinctTest() | tree.NullIf() | tree.ScalarArrayOp():
             return max(found, _of_function(expression.proc) if expression.proc < FIRST_USER_OID else Dependence.ROW)
         case tree.ArrayCast():
-            return max(found, dependence(expression.element, depth + 1, _GIVEN_IN_CAST))
+            return max(found, dependence(expression.element, depth + 1, _CONSTANT_LEAVES_IN_CAST))
         case tree.IoCast():
-            return max(_of_text(expression.arg.type), _of_text(expression.type))
+            return max(_text_io_dependence(expression.arg.type), _text_io_dependence(expression.type))
     return found
 
 
@@ -95,11 +95,11 @@ def _of_function(oid: int) -> Dependence:
     family = context_family(proc)
     if family is None:
         return Dependence.PARAMETERS
-    is_steady = family.startswith(_STEADY_FAMILIES) or proc.proname in _STEADY_FUNCTIONS
-    return Dependence.SESSION if is_steady else Dependence.ROW
+    is_session_stable = family.startswith(_SESSION_STABLE_FAMILIES) or proc.proname in _SESSION_STABLE_FUNCTIONS
+    return Dependence.SESSION if is_session_stable else Dependence.ROW
 
 
-def _of_text(oid: int) -> Dependence:
+def _text_io_dependence(oid: int) -> Dependence:
     """Return what a type's text conversion depends on. Types that look up names, as regclass and enums do, give ROW."""
     has_names = oid >= FIRST_USER_OID or type_by_oid(oid).name.startswith(("reg", "_reg"))
     return Dependence.ROW if has_names else Dependence.SESSION

@@ -28,9 +28,9 @@ def _domain_cast(expression: tree.DomainCast, layout: Layout) -> Function:
                 schema=expression.schema,
                 datatype=expression.name,
             )
-        alone = (value,)
+        value_row = (value,)
         for name, check in checks:
-            if check(alone, ctx) is False:
+            if check(value_row, ctx) is False:
                 raise QueryError(
                     f'value for domain {expression.shown} violates check constraint "{name}"',
                     "23514",
@@ -68,6 +68,6 @@ def _field_checks(expression: tree.FieldChecks, layout: Layout) -> Function:
 def _fits(value: Any, fields: tuple[int, ...]) -> bool:
     """Whether each field is NULL or has the same storage representation as the expected type."""
     return len(value) == len(fields) and all(
-        item is None or (kind_of(given) or given) == (kind_of(wanted) or wanted)
-        for item, given, wanted in zip(value, value.types, fields, strict=True)
+        item is None or (kind_of(actual) or actual) == (kind_of(expected) or expected)
+        for item, actual, expected in zip(value, value.types, fields, strict=True)
     )

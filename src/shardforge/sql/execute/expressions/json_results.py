@@ -14,7 +14,7 @@ from shardforge.errors import QueryError, too_deep
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree.sqljson import JsonResult
 from shardforge.sql.execute.expressions.core import Layout, compile_expression
-from shardforge.sql.functions.json.jsonpath_datetime import DateTimeItem, without_moment
+from shardforge.sql.functions.json.jsonpath_datetime import DateTimeItem, without_datetime
 from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.functions.json.record import structured_value
 from shardforge.sql.types import oids
@@ -25,7 +25,7 @@ from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.json.trees import JsonTree
 
-_BAD_VALUES: Final = ("22", "23", "3F", "426", "427", "428", "42P")
+_CONVERSION_ERRORS: Final = ("22", "23", "3F", "426", "427", "428", "42P")
 """The SQLSTATE prefixes of errors from input functions and domains. Name errors come from types such as regclass."""
 _EMPTY: Final = object()
 _NULL: Final = object()
@@ -64,13 +64,13 @@ class Result:
         except QueryError as error:
             if self._raises or not error.sqlstate.startswith(SUPPRESSIBLE):
                 raise
-            return self._instead("ON ERROR", row, ctx)
+            return self._apply_behavior("ON ERROR", row, ctx)
         if item is not _EMPTY:
             return self._of_item(item, row, ctx)
         if self._node.on_empty.words == "ERROR":
             column = f' of column "{self._column}"' if self._column else ""
             raise QueryError(f"no SQL/JSON item found for specified path{column}", "22035")
-        return self._instead("ON EMPTY", row, ctx)
+        return self._apply_behavior("ON EMPTY", row, ctx)
 
     def of_null(self, row: Any, ctx: Any) -> Any:
         """Return the result for a NULL document or path. A domain can reject it."""
@@ -95,9 +95,9 @@ class Result:
         if item is None:
             return _NULL
         if (self._node.domain or self._node.type) in (oids.JSON, oids.JSONB):
-            return format_tree(without_moment(item))
+            return format_tree(without_datetime(item))
         if self._has_rules:  # PostgreSQL uses JSON syntax for such a domain, and SQL syntax for other types
-            return without_moment(item)
+            return without_datetime(item)
         if isinstance(item, DateTimeItem):
             assert evaluator.context is not None, "SQL/JSON may use the time zone"
             return item.sql_text(evaluator.context.settings)
@@ -109,14 +109,14 @@ class Result:
         if not items:
             return _EMPTY
         if len(items) == 1 and self._node.wrapper != "UNCONDITIONAL":
-            return without_moment(items[0])
+            return without_datetime(items[0])
         if not self._node.wrapper:
             raise QueryError(
                 f"JSON path expression {self._place} must return single item when no wrapper is requested",
                 "22034",
                 hint="Use the WITH WRAPPER clause to wrap SQL/JSON items into an array.",
             )
-        return list_of(map(without_moment, items))
+        return list_of(map(without_datetime, items))
 
     # ---- its value -------------------------------------------------------------------------------
 
@@ -124,11 +124,11 @@ class Result:
         try:
             return self._checks((self._converted(item, ctx.eval.settings),), ctx)
         except QueryError as error:
-            if self._raises or not error.sqlstate.startswith(_BAD_VALUES):
+            if self._raises or not error.sqlstate.startswith(_CONVERSION_ERRORS):
                 raise
-        return self._instead("ON ERROR", row, ctx)
+        return self._apply_behavior("ON ERROR", row, ctx)
 
-    def _instead(self, clause: str, row: Any, ctx: Any) -> Any:
+    def _apply_behavior(self, clause: str, row: Any, ctx: Any) -> Any:
         behavior, compute = self._behaviors[clause]
         value = compute(row, ctx)
         if not behavior.as_item:
@@ -137,7 +137,7 @@ class Result:
         try:
             return self._checks((self._converted(item, ctx.eval.settings),), ctx)
         except QueryError as error:
-            if self._raises or not error.sqlstate.startswith(_BAD_VALUES):
+            if self._raises or not error.sqlstate.startswith(_CONVERSION_ERRORS):
                 raise
             message = f"could not coerce {clause} expression ({behavior.words}) to the RETURNING type"
             raise QueryError(message, "42804", detail=error.message) from None

@@ -21,7 +21,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.calls import implementation_for
-from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, once_for_run
+from shardforge.sql.execute.expressions.core import Function, Layout, cached_per_run, compile_expression
 from shardforge.sql.execute.expressions.dependence import Dependence
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import is_delicate
@@ -51,21 +51,21 @@ def first_true(conditions: Sequence[Expression], layout: Layout) -> Function | N
     """
     if len(conditions) < CONDITIONS_MIN or (first := _sides(conditions[0])) is None or not _are_steady(first[0]):
         return None
-    given: list[list[Expression]] = []
+    comparands: list[list[Expression]] = []
     for condition in each(conditions):
         sides = _sides(condition)
         if sides is None or sides[0] != first[0]:
             return None
-        given.append(sides[1])
+        comparands.append(sides[1])
     subjects = [compile_expression(subject, layout) for subject in first[0]]
-    keys_of_run = _keys_function(given)
+    keys_of_run = _keys_function(comparands)
 
     def find(row: Any, ctx: Any) -> int:
         keys: _Keys = keys_of_run(row, ctx)
         key = tuple([subject(row, ctx) for subject in subjects])
-        place = keys.places.get(key)
-        if place is not None:
-            return place
+        index = keys.places.get(key)
+        if index is not None:
+            return index
         if None not in key and not keys.with_nulls:
             return NONE_TRUE
         others = chain(each(keys.with_nulls), each(keys.places) if None in key else ())
@@ -98,22 +98,22 @@ def _are_steady(subjects: list[Expression]) -> bool:
     return not is_delicate(first) and all(isinstance(without_relabel(one), tree.ColumnRef) for one in later)
 
 
-def _keys_function(given: list[list[Expression]]) -> Function:
+def _keys_function(comparands: list[list[Expression]]) -> Function:
     """Return a function from (row, ctx) to the `_Keys`. They are built now if constant, otherwise once per run."""
-    functions = [[compile_expression(value, {}) for value in values] for values in given]
+    functions = [[compile_expression(value, {}) for value in values] for values in comparands]
 
     def keys(row: Any, ctx: Any) -> _Keys:
-        made = _Keys({}, [])
-        for place, values in enumerate(each(functions)):
+        result = _Keys({}, [])
+        for index, values in enumerate(each(functions)):
             key = tuple([value(row, ctx) for value in values])
             if None in key:
-                made.with_nulls.append(key)
+                result.with_nulls.append(key)
             else:
-                made.places.setdefault(key, place)
-        return made
+                result.places.setdefault(key, index)
+        return result
 
-    if any(isinstance(value, tree.Param) for values in each(given) for value in values):
-        return once_for_run(keys, Dependence.PARAMETERS)
+    if any(isinstance(value, tree.Param) for values in each(comparands) for value in values):
+        return cached_per_run(keys, Dependence.PARAMETERS)
     return common_forms.constant(keys((), None))
 
 

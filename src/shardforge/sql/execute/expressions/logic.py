@@ -32,7 +32,7 @@ def compile_condition(condition: Expression, layout: Layout) -> Function:
 def _bool_op(expression: tree.BoolOp, layout: Layout) -> Function:
     find = keyed.first_true(expression.args, layout) if expression.op == "or" else None
     if find is not None:
-        return lambda row, ctx: None if (place := find(row, ctx)) == keyed.UNKNOWN else place >= 0
+        return lambda row, ctx: None if (index := find(row, ctx)) == keyed.UNKNOWN else index >= 0
     args = [compile_expression(arg, layout) for arg in expression.args]
     if expression.op == "not":
         return common_forms.negation(args[0])
@@ -125,7 +125,7 @@ def _keyed_case(expression: tree.Case, find: Function, layout: Layout) -> Functi
     """Compile a CASE whose arm is found by one lookup. `find` returns the arm's index, or a negative number."""
     results = [compile_expression(then, layout) for _, then in expression.whens]
     otherwise = compile_optional(expression.otherwise, layout) or common_forms.constant(None)
-    return lambda row, ctx: (results[place] if (place := find(row, ctx)) >= 0 else otherwise)(row, ctx)
+    return lambda row, ctx: (results[index] if (index := find(row, ctx)) >= 0 else otherwise)(row, ctx)
 
 
 def _simple_case(expression: tree.Case, subject: Expression, layout: Layout) -> Function:

@@ -16,7 +16,7 @@ from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.calls import implementation_of, is_strict
-from shardforge.sql.execute.expressions.core import Function, Layout, compile_expression, compiles, once_for_run
+from shardforge.sql.execute.expressions.core import Function, Layout, cached_per_run, compile_expression, compiles
 from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.functions.registry import Implementation
 from shardforge.sql.types import oids
@@ -48,18 +48,18 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
         if depends is Dependence.ROW:
             functions = [compile_expression(element, layout) for element in elements]
             return _any_of(found, left, lambda row, ctx: [f(row, ctx) for f in functions], expression)
-        items = _given_items(elements)
+        items = _row_independent_items(elements)
         if not by_set:
-            return _any_of(found, left, once_for_run(items, depends), expression)
-        test = once_for_run(lambda row, ctx: _member(left, items(row, ctx), key, use_or=expression.use_or), depends)
+            return _any_of(found, left, cached_per_run(items, depends), expression)
+        test = cached_per_run(lambda row, ctx: _member(left, items(row, ctx), key, use_or=expression.use_or), depends)
         return lambda row, ctx: test(row, ctx)(row, ctx)
-    whole = compile_expression(array, layout)
+    array_of_row = compile_expression(array, layout)
     if by_set:
-        return _array_member(found, left, whole, key, expression, few=FEW if depends is Dependence.ROW else 0)
-    return _any_of(found, left, lambda row, ctx: _elements(whole(row, ctx)), expression)
+        return _array_member(found, left, array_of_row, key, expression, few=FEW if depends is Dependence.ROW else 0)
+    return _any_of(found, left, lambda row, ctx: _elements(array_of_row(row, ctx)), expression)
 
 
-def _given_items(elements: tuple[tree.Expression, ...]) -> Function:
+def _row_independent_items(elements: tuple[tree.Expression, ...]) -> Function:
     """Compile a list whose values do not depend on the row."""
     functions = [compile_expression(element, {}) for element in elements]
     return lambda row, ctx: [function(row, ctx) for some in parts(functions) for function in some]
@@ -112,14 +112,14 @@ def _member(left: Function, constants: list[Any], key: Key, *, use_or: bool) -> 
 
 
 def _array_member(
-    found: Implementation, left: Function, whole: Function, key: Key, expression: tree.ScalarArrayOp, *, few: int
+    found: Implementation, left: Function, array_of_row: Function, key: Key, expression: tree.ScalarArrayOp, *, few: int
 ) -> Function:
     """Like `_member`, for an array that can differ per row. Up to `few` elements are compared one by one."""
     use_or, compare = expression.use_or, _comparison(found, expression)
 
     def member(row: Any, ctx: Any) -> Any:
         value = left(row, ctx)
-        array = whole(row, ctx)
+        array = array_of_row(row, ctx)
         if value is None or not isinstance(array, Array) or len(array.elements) <= few:
             return compare(ctx, value, _elements(array))
         members = array.members(key)
@@ -153,10 +153,10 @@ def _comparison(found: Implementation, expression: tree.ScalarArrayOp) -> Callab
         result: bool | None = not use_or
         for part in parts(elements):
             for item in part:
-                true = None if item is None and strict else call(value, item)
-                if true is None:
+                outcome = None if item is None and strict else call(value, item)
+                if outcome is None:
                     result = None
-                elif bool(true) is use_or:
+                elif bool(outcome) is use_or:
                     return use_or
         return result
 

@@ -14,14 +14,14 @@ def _row_fact(expression: tree.RowFact, layout: Layout) -> Function:
     from shardforge.sql.execute.dml.rowwriter import RowWriter, ctid_function
 
     columns = [compile_expression(arg, layout) for arg in expression.args]
-    named, ctid_of = RowWriter(expression.table), ctid_function(expression.table)
+    table_writer, ctid_of = RowWriter(expression.table), ctid_function(expression.table)
 
     def ctid(row: Any, ctx: Any) -> Any:
         stored = tuple([column(row, ctx) for column in columns])
-        return ctid_of(named.row_key(stored), named.encode(stored), None)
+        return ctid_of(table_writer.row_key(stored), table_writer.encode(stored), None)
 
     def xmin(row: Any, ctx: Any) -> Any:
-        table, writer, stored = expression.table, named, tuple([column(row, ctx) for column in columns])
+        table, writer, stored = expression.table, table_writer, tuple([column(row, ctx) for column in columns])
         upserted = None if table.partitioning is None else ctx.memo.get((PartitionedTarget, table.id))
         if upserted is not None:
             partition = upserted.of_row(stored, ctx)

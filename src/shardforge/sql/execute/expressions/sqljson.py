@@ -17,7 +17,7 @@ from shardforge.sql.functions.json.constructors import (
     member_maker,
     object_constructor,
 )
-from shardforge.sql.functions.json.jsonpath_datetime import KINDS, moment_of, without_moment
+from shardforge.sql.functions.json.jsonpath_datetime import KINDS, moment_of, without_datetime
 from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT, TypeSettings
@@ -124,7 +124,7 @@ class _Rows:
             return
         for number, item in enumerate(items, 1):
             yield_point()
-            current = Jsonb(without_moment(item))
+            current = Jsonb(without_datetime(item))
             row = [cell(number, current, variables, ctx) for cell in self._cells]
             start, is_joined = len(row), False
             row += [None] * (self.width - start)

@@ -21,59 +21,59 @@ from shardforge.sql.types.xml import parse_xml, problem_of
 type Make = Callable[[tree.XmlValue, Sequence[Any], Sequence[Any]], Any]
 
 
-def _element(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str:
+def _element(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str:
     attributes = [attribute(name, text) for name, text in zip(node.names, named, strict=True) if text is not None]
-    return element_text(node.name, attributes, [text for text in given if text is not None])
+    return element_text(node.name, attributes, [text for text in arguments if text is not None])
 
 
-def _forest(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
+def _forest(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
     found = [f"<{name}>{text}</{name}>" for name, text in zip(node.names, named, strict=True) if text is not None]
     return "".join(found) if found else None
 
 
-def _concat(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
-    found = [text for text in given if text is not None]
+def _concat(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
+    found = [text for text in arguments if text is not None]
     return joined(found) if found else None
 
 
-def _parse(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
-    return None if given[0] is None else parse_xml(given[0])
+def _parse(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
+    return None if arguments[0] is None else parse_xml(arguments[0])
 
 
-def _document(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
-    if given[0] is None:
+def _document(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
+    if arguments[0] is None:
         return None
-    problem = problem_of(given[0], document=True)
+    problem = problem_of(arguments[0], document=True)
     if problem and node.kind == "document":
         raise QueryError("not an XML document", "2200L")
     if problem:
         raise QueryError("invalid XML document", "2200M", detail=problem)
-    return parse_xml(given[0])
+    return parse_xml(arguments[0])
 
 
-def _is_document(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> bool | None:
-    return None if given[0] is None else not problem_of(given[0], document=True)
+def _is_document(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> bool | None:
+    return None if arguments[0] is None else not problem_of(arguments[0], document=True)
 
 
-def _instruction(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
+def _instruction(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
     if node.name.lower() == "xml":
         raise QueryError(
             "invalid XML processing instruction",
             "42601",
             detail='XML processing instruction target name cannot be "xml".',
         )
-    if not given:
+    if not arguments:
         return f"<?{node.name}?>"
-    if given[0] is None:
+    if arguments[0] is None:
         return None
-    if "?>" in given[0]:
+    if "?>" in arguments[0]:
         detail = 'XML processing instruction cannot contain "?>".'
         raise QueryError("invalid XML processing instruction", "2200T", detail=detail)
-    return f"<?{node.name} {given[0].lstrip(' ')}?>"
+    return f"<?{node.name} {arguments[0].lstrip(' ')}?>"
 
 
-def _root(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str | None:
-    text, version, choice = given
+def _root(node: tree.XmlValue, named: Sequence[Any], arguments: Sequence[Any]) -> str | None:
+    text, version, choice = arguments
     return None if text is None else with_declaration(text, version or "", ("yes", "no", "", None)[choice])
 
 
@@ -99,8 +99,8 @@ def _xml_value(expression: tree.XmlValue, layout: Layout) -> Function:
     def compiled(args: Sequence[tree.Expression], *, escape: bool) -> list[Function]:
         return [_as_text(arg, layout, escape=escape) if builds else compile_expression(arg, layout) for arg in args]
 
-    named, given = compiled(expression.named, escape=escaped), compiled(expression.args, escape=True)
-    return lambda row, ctx: make(expression, [f(row, ctx) for f in named], [f(row, ctx) for f in given])
+    named, arguments = compiled(expression.named, escape=escaped), compiled(expression.args, escape=True)
+    return lambda row, ctx: make(expression, [f(row, ctx) for f in named], [f(row, ctx) for f in arguments])
 
 
 def _as_text(arg: tree.Expression, layout: Layout, *, escape: bool) -> Function:

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
-from shardforge.sql.execute.dml.journal import is_step, note_change
+from shardforge.sql.execute.dml.journal import may_need_step, note_change
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWrites
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
@@ -74,7 +74,7 @@ class OneRow(ABC):
         if not self._published or store.transaction is None:
             return False
         note_change(store.transaction, self.table.id)
-        return is_step(store.transaction, key)
+        return may_need_step(store.transaction, key)
 
     def entries(
         self, store: RowStore, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
@@ -187,10 +187,10 @@ class UpdateByKey(ChangeByKey):
         self._update = update
 
     def _change(self, store: RowStore, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
-        made: tuple[bytes, RowWrites | None, Row] | None = self._update(self, store, key, value, ctx.params, ctx)
-        if made is None:
+        result: tuple[bytes, RowWrites | None, Row] | None = self._update(self, store, key, value, ctx.params, ctx)
+        if result is None:
             return None
-        patched, writes, returned = made
+        patched, writes, returned = result
         store.write(key, patched, writes)
         return returned
 
@@ -214,7 +214,7 @@ class DeleteByKey(ChangeByKey):
             store.write(key, None, None)
             return ()
         source = self._reader.row(key, value)
-        writes = self.entries(store, key, tuple([source[place] for place in self._old]), None, ctx)
+        writes = self.entries(store, key, tuple([source[offset] for offset in self._old]), None, ctx)
         if writes is None:
             return None
         returned: Row = () if self._returning is None else self._returning(source, ctx)

@@ -37,8 +37,8 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     returned = () if statement.returning is None else statement.returning_expressions
     is_whole = has_entries or rules.looks_at_values
     used = references(values) | references(returned)
-    kept = set(writer.attnums).difference(assigned)
-    used.update([statement.old[attnum] for attnum in kept if statement.row.get(attnum) in used])
+    unassigned = set(writer.attnums).difference(assigned)
+    used.update([statement.old[attnum] for attnum in unassigned if statement.row.get(attnum) in used])
     read = {
         column: attnum for column, attnum in zip(scan.columns, scan.attnums, strict=True) if is_whole or column in used
     }
@@ -47,20 +47,20 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     name = source.name_of
     source.add(f"row = {name(RowReader(scan.table, list(read.values())).row)}(key, stored)" if read else "row = ()")
     source.add(f"row = {ExpressionWriter(source, layout_of(tuple(read))).row(values)} + row", "writes = None")
-    layout = {column: place for place, column in enumerate(read, len(values))}
+    layout = {column: offset for offset, column in enumerate(read, len(values))}
     old = {attnum: layout[statement.old[attnum]] for attnum in writer.attnums if statement.old[attnum] in layout}
-    new = old | {attnum: place for place, attnum in enumerate(assigned)}
+    new = old | {attnum: offset for offset, attnum in enumerate(assigned)}
     if is_whole:
         source.add(f"new = {name(rules.completed)}({name(picker(list(new.values())))}(row), ctx)")
         if has_entries:
             source.add(f"writes = plan.entries(store, key, {name(picker(list(old.values())))}(row), new, ctx)")
             source.add("if writes is None: return None")
         source.add("row += new")
-        new = {attnum: place for place, attnum in enumerate(writer.attnums, len(values) + len(read))}
+        new = {attnum: offset for offset, attnum in enumerate(writer.attnums, len(values) + len(read))}
     changed = {writer.position[attnum]: new[attnum] for attnum in (*assigned, *dict(target.change.generated))}
     source.add(f"patched = {name(writer.codec.patcher(changed, rules.not_null_offsets).patched)}(stored, row)")
     source.add("if patched is None: return None")
-    layout.update({statement.row[attnum]: place for attnum, place in new.items() if attnum in statement.row})
+    layout.update({statement.row[attnum]: offset for attnum, offset in new.items() if attnum in statement.row})
     source.add(f"return patched, writes, {ExpressionWriter(source, layout).row(returned)}")
     return source.function()
 

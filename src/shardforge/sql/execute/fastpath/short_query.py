@@ -35,7 +35,7 @@ READ_MAX: Final = limits.declare(__name__, "READ_MAX", 1000, small=3)
 """The maximum number of rows that the query can read from tables."""
 BACKOFF_EXECUTIONS: Final = 50
 """A query that finds too many rows skips this path for this many executions."""
-_READ_NO_TABLE: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan, nodes.NearestVectors)
+_UNSUPPORTED_NODES: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan, nodes.NearestVectors)
 
 
 class ShortQuery:
@@ -48,7 +48,7 @@ class ShortQuery:
         scan = root.first_scan()
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._executions_to_skip = 0
-        self._reads_copies = False
+        self._reads_follower = False
         """Whether the query has had to read a follower replica on this node before, which requires taking a snapshot
         first.
         """
@@ -72,7 +72,7 @@ class ShortQuery:
             except DeclinedError:
                 return None
         snapshot = Timestamp(0)
-        if self._reads_copies and _sees_newest(transaction):
+        if self._reads_follower and _sees_newest(transaction):
             snapshot = context.coordinator.try_snapshot()
         return self.try_rows_at(snapshot, transaction, context, params)
 
@@ -90,17 +90,17 @@ class ShortQuery:
             newest.enter(None, Timestamp(0))
         if rows is not None or missing is None or not _sees_newest(transaction) or self._executions_to_skip:
             return rows
-        copy = missing.copy
-        if copy is None or not copy.is_usable or (snapshot and not copy.lacks_proof(snapshot)):
+        follower = missing.copy
+        if follower is None or not follower.is_usable or (snapshot and not follower.is_behind_read_index(snapshot)):
             return None
-        self._reads_copies = True
+        self._reads_follower = True
         return missing
 
     def _step_cursors(self, run: Run) -> list[Row] | None:
         run.seen_max, run.has_seen = READ_MAX, _decline
         try:
             # Without a snapshot, no commit may run while the cursors do.
-            rows: list[Row] = run_or_decline(_stepped, self._root, run)
+            rows: list[Row] = run_or_decline(_run_synchronously, self._root, run)
         except DeclinedError:
             if run.seen > ROWS_MAX:
                 self._executions_to_skip = BACKOFF_EXECUTIONS
@@ -152,7 +152,7 @@ async def _collect(cursor: Cursor, rows: list[Row]) -> None:
         cursor.close()
 
 
-def _stepped(root: Operator, run: Run) -> list[Row]:
+def _run_synchronously(root: Operator, run: Run) -> list[Row]:
     """Run the cursor synchronously, stopping once it exceeds ROWS_MAX rows. Raises DeclinedError if it would wait."""
     rows: list[Row] = []
     collecting: Any = _collect(root.open(run), rows)
@@ -163,17 +163,17 @@ def _stepped(root: Operator, run: Run) -> list[Row]:
 
 def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
     """Return the fast path of a read-only query without locks, if it qualifies. `root` is the plan's operator."""
-    below = nodes.all_below(plan)
-    scans = [node for node in below if isinstance(node, nodes.TableScan)]
-    scans += [node.scan for node in below if isinstance(node, nodes.IndexJoin)]
-    if not scans or any(isinstance(node, _READ_NO_TABLE) for node in below):
+    plan_nodes = nodes.all_below(plan)
+    scans = [node for node in plan_nodes if isinstance(node, nodes.TableScan)]
+    scans += [node.scan for node in plan_nodes if isinstance(node, nodes.IndexJoin)]
+    if not scans or any(isinstance(node, _UNSUPPORTED_NODES) for node in plan_nodes):
         return None
     # The planner's row estimate is ignored. A query that turns out large wastes little, and then backs off.
-    limited = any(isinstance(node, nodes.Limit) for node in below)
+    limited = any(isinstance(node, nodes.Limit) for node in plan_nodes)
     if any(scan.access.searches for scan in scans) or (not limited and all(scan.access.whole for scan in scans)):
         return None
     if may_wait(plan):
         return None
     access = scans[0].access
-    alone = all(isinstance(node, nodes.Project) or node is scans[0] for node in below)
-    return ShortQuery(root, alone and access.single and access.index.primary)
+    is_bare_scan = all(isinstance(node, nodes.Project) or node is scans[0] for node in plan_nodes)
+    return ShortQuery(root, is_bare_scan and access.single and access.index.primary)

@@ -23,11 +23,11 @@ class Shortcut(NamedTuple):
 
 _REWRITING: Final = Feature.RULE | Feature.ROW_SECURITY | Feature.MATERIALIZED
 """The binder handles these features, so execution can ignore them. Policy checks on rows count as `ROW_TESTS`."""
-_OWN_VALUES: Final = Feature.CHECK | Feature.DOMAIN | Feature.PARTITION_BOUND | Feature.COMPUTED_INDEX
+_ROW_EXPRESSIONS: Final = Feature.CHECK | Feature.DOMAIN | Feature.PARTITION_BOUND | Feature.COMPUTED_INDEX
 """These features evaluate expressions over one row, and do not modify it."""
 _COLUMNS: Final = Feature.GENERATED_COLUMN | Feature.COMPOSITE_COLUMN
 _KEYS: Final = FOREIGN_KEYS | Feature.REFERENCED
-_SIMPLE: Final = _REWRITING | _OWN_VALUES | _COLUMNS | Feature.IDLE_TRIGGER | Feature.PUBLISHED
+_SIMPLE: Final = _REWRITING | _ROW_EXPRESSIONS | _COLUMNS | Feature.IDLE_TRIGGER | Feature.PUBLISHED
 """With only these features, modifying a row has no effect on any other row."""
 
 # Modify one row without operators (`onerow.py`).
@@ -56,14 +56,14 @@ UPDATE_IN_PORTIONS: Final = Shortcut(_WITHOUT_TRIGGERS | Feature.PARTITIONS | Fe
 DELETE_IN_PORTIONS: Final = Shortcut(_SIMPLE | INDEXES | FOREIGN_KEYS | Feature.PARTITIONS)
 
 DELETE_READ_ONCE: Final = Shortcut(
-    _REWRITING | _OWN_VALUES & ~Feature.COMPUTED_INDEX | _COLUMNS | FOREIGN_KEYS | Feature.UNFINISHED_INDEX
+    _REWRITING | _ROW_EXPRESSIONS & ~Feature.COMPUTED_INDEX | _COLUMNS | FOREIGN_KEYS | Feature.UNFINISHED_INDEX
 )
 """A large DELETE saves the indexed columns as it locks the rows, instead of rereading the rows later.
 
 With these features, the DELETE needs only those columns, and they are short.
 """
 
-_ENCODED: Final = _OWN_VALUES | _KEYS | INDEXES | Feature.RULE | Feature.ROW_SECURITY | Feature.PUBLISHED
+_ENCODED: Final = _ROW_EXPRESSIONS | _KEYS | INDEXES | Feature.RULE | Feature.ROW_SECURITY | Feature.PUBLISHED
 
 COPY_BY_WORKER: Final = Shortcut(_ENCODED | Feature.ROW_TRIGGER | Feature.STATEMENT_TRIGGER | Feature.IDLE_TRIGGER)
 """A worker process encodes the rows of a COPY, so nothing may modify them afterwards."""
@@ -76,5 +76,5 @@ COPY_AS_FILES: Final = Shortcut(
 )
 """The COPY worker writes the table's storage files directly, and evaluates no expression."""
 
-EMPTY_BY_DELETE: Final = Shortcut(_OWN_VALUES | _COLUMNS | INDEXES | FOREIGN_KEYS)
+EMPTY_BY_DELETE: Final = Shortcut(_ROW_EXPRESSIONS | _COLUMNS | INDEXES | FOREIGN_KEYS)
 """ON COMMIT DELETE ROWS runs a DELETE instead of a TRUNCATE. The difference must not be observable."""

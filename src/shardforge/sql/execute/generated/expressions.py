@@ -113,16 +113,16 @@ class ExpressionWriter:
 
     def _strict(self, operands: Sequence[Expression], result: Callable[..., str]) -> str:
         """Return source that is NULL if any operand is NULL, and otherwise `result` applied to the operands' names."""
-        names, computed, given = [], list[str](), list[str]()
+        names, computed_tests, leaf_tests = [], list[str](), list[str]()
         for operand in operands:
             if isinstance(operand, tree.Const) and operand.value is not None:
                 names.append(self.value(operand))
                 continue
             names.append(self._source.variable())
-            tests = given if isinstance(operand, tree.Param | tree.ColumnRef) else computed
+            tests = leaf_tests if isinstance(operand, tree.Param | tree.ColumnRef) else computed_tests
             tests.append(f"(({names[-1]} := {self.value(operand)}) is None)")
         # `|` does not short-circuit, so an operand that can raise an error is evaluated even if another one is NULL.
-        is_null = " or ".join([" | ".join(computed), *given] if computed else given)
+        is_null = " or ".join([" | ".join(computed_tests), *leaf_tests] if computed_tests else leaf_tests)
         return f"(None if {is_null} else {result(*names)})" if is_null else f"({result(*names)})"
 
     def _built_in(self, call: tree.Call, values: Sequence[str]) -> str:

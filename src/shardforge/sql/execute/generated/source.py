@@ -52,6 +52,6 @@ class Source:
 @lru_cache(maxsize=512)
 def _maker(text: str) -> Callable[..., Generated]:
     """Compile the source. Functions with the same source share their code, so most plans compile nothing."""
-    made: dict[str, Callable[..., Generated]] = {}
-    exec(compile(text, "<generated>", "exec", dont_inherit=True), {}, made)
-    return made["make"]
+    namespace: dict[str, Callable[..., Generated]] = {}
+    exec(compile(text, "<generated>", "exec", dont_inherit=True), {}, namespace)
+    return namespace["make"]

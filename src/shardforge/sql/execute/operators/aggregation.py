@@ -66,11 +66,11 @@ class Aggregate(Operator):
         source = self._source.open(run)  # batching would reorder the side effects of the aggregates' arguments
         return _Aggregated(self, BatchLimiter(source, singly=True) if self._has_changes else source, run)
 
-    def masks(self, places: Sequence[int]) -> Row:
+    def masks(self, key_positions: Sequence[int]) -> Row:
         """Return the values of GROUPING() for a grouping set."""
         return tuple(
             [
-                sum((place not in places) << bit for bit, place in enumerate(reversed(offsets)))
+                sum((position not in key_positions) << bit for bit, position in enumerate(reversed(offsets)))
                 for offsets in self._grouping
             ]
         )
@@ -85,17 +85,17 @@ class _Aggregated(Staged):
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         operator, run = self._operator, self._run
-        groupings = [_Groups(operator, places, run, self.hold(Account(run))) for places in operator.sets]
+        groupings = [_Groups(operator, key_positions, run, self.hold(Account(run))) for key_positions in operator.sets]
         while (batch := await self._source.next(ALL_ROWS)) is not None:
             yield_point()
             for groups in groupings:
                 groups.add(batch)
         self._source.close()
         self.ended = True
-        return _finished(groupings)
+        return _result_batches(groupings)
 
 
-def _finished(groupings: list[_Groups]) -> Iterator[list[Row]]:
+def _result_batches(groupings: list[_Groups]) -> Iterator[list[Row]]:
     for groups in groupings:
         yield from groups.finished()
 
@@ -117,7 +117,7 @@ class _Groups:
         """Maps each key to (key values and carried values, one state per aggregate call)."""
         self._later: HashPartitions | None = None
         """The spilled rows of groups that did not fit in memory."""
-        self._all_wait = False
+        self._spills_all_rows = False
         """Whether the rows of in-memory groups are spilled too."""
         self._size = 0
         """The memory of keys and states, excluding collected rows."""
@@ -127,7 +127,7 @@ class _Groups:
         self._has_runs: bool = outer is not None and outer._has_runs
         self._growth = Growth()
         self._new_keys: list[Row] = []
-        self._left_out = [place for place in range(operator.width) if place not in places]
+        self._left_out = [position for position in range(operator.width) if position not in places]
         if not places:
             self._begin((), (None,) * operator.width, ())  # this group exists even without any rows
 
@@ -135,7 +135,7 @@ class _Groups:
         carried = self._operator.carried
         if carried is not None:
             values = values + carried(first, self._run)
-        group = None if self._outer is None else self._outer._handed_over(key)
+        group = None if self._outer is None else self._outer._take_group(key)
         if group is None:
             run, account = self._run, self._account
             group = values, [call.begin(run, account) for call in self._operator.calls]
@@ -143,10 +143,10 @@ class _Groups:
         self._new_keys.append(values if key is values else values + key)
         return group[1]
 
-    def _handed_over(self, key: Any) -> tuple[Row, list[Any]] | None:
+    def _take_group(self, key: Any) -> tuple[Row, list[Any]] | None:
         """Remove and return a group that this or an outer level started in memory, before its rows began to spill."""
         group = self._found.pop(key, None)
-        return self._outer._handed_over(key) if group is None and self._outer is not None else group
+        return self._outer._take_group(key) if group is None and self._outer is not None else group
 
     def add(self, batch: list[Row]) -> None:
         """Add a batch of rows to their groups."""
@@ -157,7 +157,7 @@ class _Groups:
             self._add_by_group(batch)
         self._found = roomy(self._found)
         self._count()
-        if not self._all_wait and self._account.is_full:
+        if not self._spills_all_rows and self._account.is_full:
             self._make_room()
 
     def _count(self) -> None:
@@ -181,36 +181,36 @@ class _Groups:
             self._account.keep_bytes(size + collected)
 
     def _add_by_row(self, batch: list[Row]) -> None:
-        operator, run, known = self._operator, self._run, self._found.get
+        operator, run, find_group = self._operator, self._run, self._found.get
         plain = not any(operator.transforms)
         groups: list[list[Any]] = []
         for values in operator.keys(batch, run):
             if len(groups) % ROWS == ROWS - 1:
                 yield_point()
-            key = values if plain else self._identity(values)
-            group: Any = known(key)
+            key = values if plain else self._group_key(values)
+            group: Any = find_group(key)
             groups.append(self._begin(key, values, batch[len(groups)]) if group is None else group[1])
-        for place, call in enumerate(operator.by_row):
-            call.add_to_each(groups, place, batch, run, self._growth)
+        for position, call in enumerate(operator.by_row):
+            call.add_to_each(groups, position, batch, run, self._growth)
 
     def _add_by_group(self, batch: list[Row]) -> None:
-        found, calls, run = self._found, self._operator.calls, self._run
-        late: list[Row] = []
-        late_keys: list[Any] = []
+        groups, calls, run = self._found, self._operator.calls, self._run
+        spilled_rows: list[Row] = []
+        spilled_keys: list[Any] = []
         for key, (values, rows) in self._divided(batch).items():
-            group = None if self._all_wait else found.get(key)
+            group = None if self._spills_all_rows else groups.get(key)
             if group is not None:
                 states = group[1]
             elif self._later is None:
                 states = self._begin(key, values, rows[0])
             else:
-                late += rows
-                late_keys += [key] * len(rows)
+                spilled_rows += rows
+                spilled_keys += [key] * len(rows)
                 continue
-            for place, call in enumerate(calls):
-                states[place] = call.add(states[place], rows, run, self._growth)
+            for position, call in enumerate(calls):
+                states[position] = call.add(states[position], rows, run, self._growth)
         if self._later is not None:
-            self._later.add(late_keys, late)
+            self._later.add(spilled_keys, spilled_rows)
 
     def _divided(self, batch: list[Row]) -> dict[Any, tuple[Row, list[Row]]]:
         """Split a batch into {key: (key values, rows)}. Keys outside the grouping set are NULL."""
@@ -220,9 +220,9 @@ class _Groups:
         divided: defaultdict[Any, list[Row]] = defaultdict(list)
         values = operator.keys(batch, self._run)
         if self._left_out:
-            included = [place in self._places for place in range(operator.width)]
+            included = [position in self._places for position in range(operator.width)]
             values = [
-                tuple([value if wanted else None for value, wanted in zip(row, included, strict=True)])
+                tuple([value if is_included else None for value, is_included in zip(row, included, strict=True)])
                 for part in parts(values)
                 for row in part
             ]
@@ -232,13 +232,13 @@ class _Groups:
             return {key: (key, rows) for key, rows in divided.items()}
         first: dict[Any, Row] = {}
         for value, row in zip(values, batch, strict=True):
-            key = self._identity(value)
+            key = self._group_key(value)
             first.setdefault(key, value)
             divided[key].append(row)
         yield_point()
         return {key: (first[key], rows) for key, rows in divided.items()}
 
-    def _identity(self, values: Row) -> Row:
+    def _group_key(self, values: Row) -> Row:
         return tuple(
             [
                 value if transform is None or value is None else transform(value)
@@ -254,7 +254,7 @@ class _Groups:
                     if type(state) is MergeSort:
                         state.spill()
             self._collected, self._has_runs = 0, True
-            self._count_only(self._size)
+            self._reset_account(self._size)
         if not self._places or not self._account.is_full:
             return
         size = self._size + self._collected
@@ -262,42 +262,42 @@ class _Groups:
             self._later = HashPartitions(self._account.file(), self._level)
             self._size_max = size + size // 8
         elif size > self._size_max and len(self._found) > 1:  # partitioning a single group gains nothing
-            self._all_wait = True
+            self._spills_all_rows = True
 
-    def _count_only(self, size: int) -> None:
+    def _reset_account(self, size: int) -> None:
         self._account.release()
         self._account.keep_bytes(size)
 
     def finished(self) -> Iterator[list[Row]]:
         """Yield the result rows of all groups."""
-        if not self._all_wait:
-            yield from self._ended()
+        if not self._spills_all_rows:
+            yield from self._finalize_groups()
         if self._later is not None:
-            yield from self._of_parts(self._later)
-        if self._all_wait:
-            yield from self._ended()
+            yield from self._aggregate_partitions(self._later)
+        if self._spills_all_rows:
+            yield from self._finalize_groups()
 
-    def _of_parts(self, later: HashPartitions) -> Iterator[list[Row]]:
-        size, begun = self._size + self._collected, len(self._found)
+    def _aggregate_partitions(self, later: HashPartitions) -> Iterator[list[Row]]:
+        size, group_count = self._size + self._collected, len(self._found)
         for part in later:
             with Account(self._run) as account:
                 inner = _Groups(self._operator, self._places, self._run, account, self)
                 for batch in part:
                     inner.add(batch)
                 yield from inner.finished()
-            if begun:
-                self._count_only(size * len(self._found) // begun)
+            if group_count:
+                self._reset_account(size * len(self._found) // group_count)
 
-    def _ended(self) -> Iterator[list[Row]]:
+    def _finalize_groups(self) -> Iterator[list[Row]]:
         """Yield the result rows of the in-memory groups, and free them."""
         calls, run, masks = self._operator.calls, self._run, self._operator.masks(self._places)
-        most = 1 if self._has_runs else BATCH_ROWS  # a value built from spilled runs can be as large as the runs
+        batch_size = 1 if self._has_runs else BATCH_ROWS  # a value built from spilled runs can be as large as the runs
         out: list[Row] = []
         for values, states in self._found.values():
             yield_point()
             out.append((*values, *[call.end(state, run) for call, state in zip(calls, states, strict=True)], *masks))
             states.clear()
-            if len(out) >= most:
+            if len(out) >= batch_size:
                 yield out
                 out = []
         self._found = {}

@@ -65,9 +65,9 @@ class _Subquery:
         self._inner = inner
         self._kind = node.kind
         self._nested = is_array(node.element_type) if node.element_type else False
-        self._given = [(column, layout[column]) for column in node.outer if column in layout]
+        self._outer_offsets = [(column, layout[column]) for column in node.outer if column in layout]
         self._enclosing = [column for column in node.outer if column not in layout]
-        self.correlated = Correlated(inner, self._given)
+        self.correlated = Correlated(inner, self._outer_offsets)
         self._test: Function | None = None
         self._probe: Function | None = None
         if node.test is not None:
@@ -75,7 +75,7 @@ class _Subquery:
             self._prepare_probe(node.test, layout, inner)
 
     def _prepare_probe(self, test: Expression, layout: Layout, inner: Operator) -> None:
-        wanted, junction = (operator.eq, "and") if self._kind == "any" else (operator.ne, "or")
+        expected_operator, junction = (operator.eq, "and") if self._kind == "any" else (operator.ne, "or")
         pairs = test.args if isinstance(test, tree.BoolOp) and test.op == junction else (test,)
         if len(pairs) != len(inner.columns):
             return
@@ -87,7 +87,7 @@ class _Subquery:
             if (
                 not (isinstance(right, tree.ColumnRef) and right.column == column)
                 or not walk.references(left).isdisjoint(inner.columns)
-                or implementation_of(pair.proc, (left.type, pair.args[1].type), pair.type).call is not wanted
+                or implementation_of(pair.proc, (left.type, pair.args[1].type), pair.type).call is not expected_operator
             ):
                 return
             probed.append(left)
@@ -95,9 +95,9 @@ class _Subquery:
 
     def identity(self, row: Row, run: Run) -> tuple[Any, ...]:
         """Return the outer values that the subquery uses, as the cache key for its result."""
-        key = [_exactly(row[offset]) for _, offset in self._given]
+        key = [_exact_key(row[offset]) for _, offset in self._outer_offsets]
         for column in self._enclosing:
-            key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are rarely any
+            key.append(_exact_key(run.outer[column]))  # noqa: PERF401 - there are rarely any
         if run.singly and key:
             key.append(run.moment())
         return tuple(key)
@@ -200,32 +200,32 @@ class _Applied(Cursor):
         batch = await self._source.next(goal if run.stops or apply.once else self._pace.size(goal))
         if batch is None:
             return None
-        memory: dict[tuple[Any, ...], Any] = run.subqueries.setdefault(apply, {})
+        cache: dict[tuple[Any, ...], Any] = run.subqueries.setdefault(apply, {})
         if apply.once:
-            if not memory:
-                memory[()] = await subquery.result(run)
-            once = memory[()]
+            if not cache:
+                cache[()] = await subquery.result(run)
+            once = cache[()]
             return [(*row, subquery.value(once, row, run)) for part in parts(batch) for row in part]
         keys = [subquery.identity(row, run) for row in batch]
         fresh: dict[tuple[Any, ...], Any] = {}  # results that do not fit in the cache
-        unknown: list[Row] = []
+        uncached_rows: list[Row] = []
         for key, row in zip(keys, batch, strict=True):
-            if key not in memory and key not in fresh:
+            if key not in cache and key not in fresh:
                 fresh[key] = _UNKNOWN
-                unknown.append(row)
+                uncached_rows.append(row)
         out: list[Row] = []
-        done = 0
+        executed = 0
         for key, row in zip(keys, batch, strict=True):
-            found = memory.get(key, _UNKNOWN)
+            found = cache.get(key, _UNKNOWN)
             if found is _UNKNOWN:
                 found = fresh[key]
             if found is _UNKNOWN:
                 if self._ahead is not None:
-                    await self._ahead.prepare(unknown, done, run)
-                done += 1
+                    await self._ahead.prepare(uncached_rows, executed, run)
+                executed += 1
                 subquery.correlated.enter(row, run)
                 found = await subquery.result(run)
-                (memory if _has_room(memory, found, run) else fresh)[key] = found
+                (cache if _has_room(cache, found, run) else fresh)[key] = found
             elif len(out) % ROWS == ROWS - 1:
                 yield_point()
             out.append((*row, subquery.value(found, row, run)))
@@ -247,31 +247,31 @@ class LazyApply(Operator):
         self.per_row = any(column in source.layout for column in node.outer)
         """Whether the subquery uses columns of the source rows. If not, it runs at most once per execution."""
         tested = sorted(walk.references(node.test).difference(node.outer, inner.columns))
-        taken = (*node.outer, *tested)
-        self.ticket = row_function([tree.ColumnRef(column, 0) for column in taken], source.layout)
+        ticket_columns = (*node.outer, *tested)
+        self.ticket = row_function([tree.ColumnRef(column, 0) for column in ticket_columns], source.layout)
         self.stops_early = self.per_row and not node.pure and node.kind in ("any", "all")
         self.tests_anew = walk.is_volatile(node.test)
         """Whether equal tickets can have different values, even though the subquery's rows are the same."""
         self.reached = None if node.reached is None else compile_condition(node.reached, source.layout)
-        self.subquery = _Subquery(node, inner, taken)
+        self.subquery = _Subquery(node, inner, ticket_columns)
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
-        desk: _TicketEvaluator | None = run.subqueries.get(self)
-        if desk is None:
-            desk = run.subqueries[self] = _TicketEvaluator(self)
+        evaluator: _TicketEvaluator | None = run.subqueries.get(self)
+        if evaluator is None:
+            evaluator = run.subqueries[self] = _TicketEvaluator(self)
         elif self.outer and not self.pure:
-            desk.results.clear()
-        run.subqueries[self.columns[-1]] = desk
-        return _Ticketed(self, desk, self._source.open(run), run)
+            evaluator.results.clear()
+        run.subqueries[self.columns[-1]] = evaluator
+        return _Ticketed(self, evaluator, self._source.open(run), run)
 
 
 class _Ticketed(Cursor):
-    def __init__(self, apply: LazyApply, desk: _TicketEvaluator, source: Cursor, run: Run) -> None:
+    def __init__(self, apply: LazyApply, evaluator: _TicketEvaluator, source: Cursor, run: Run) -> None:
         self._apply = apply
-        self._desk = desk
+        self._evaluator = evaluator
         self._source = BatchLimiter(source) if apply.per_row else apply.as_needed(source, run)
         self._run = run
         self._pace = Pace()
@@ -283,7 +283,7 @@ class _Ticketed(Cursor):
             return None
         ticket = apply.ticket
         rows: list[Row] = [(*row, ticket(row, run)) for part in parts(batch) for row in part]
-        self._desk.expect(rows)
+        self._evaluator.expect(rows)
         return rows
 
     def close(self) -> None:
@@ -296,16 +296,16 @@ class _TicketEvaluator:
     def __init__(self, apply: LazyApply) -> None:
         self._apply = apply
         self._subquery = apply.subquery
-        self._remembers = apply.pure or not apply.per_row
+        self._caches_results = apply.pure or not apply.per_row
         self.results: dict[tuple[Any, ...], Any] = {}
         self._last: Row | None = None
         self._last_value: Any = None
         self._ahead: ReadAhead | None = apply.subquery.correlated.read_ahead() if apply.per_row else None
         self._batch: list[Row] = []
-        self._coming: list[Row] = []
+        self._upcoming: list[Row] = []
         self._places: dict[int, int] = {}
-        """The position of each upcoming ticket in `_coming`, by its id()."""
-        self._turn = 0
+        """The position of each upcoming ticket in `_upcoming`, by its id()."""
+        self._next_position = 0
 
     def expect(self, batch: list[Row]) -> None:
         """Announce the next tickets, which are the last values of these rows."""
@@ -314,7 +314,7 @@ class _TicketEvaluator:
     def value(self, ticket: Row, run: Run, shared: bool) -> Any:
         """Return the subquery's value for a ticket. If `shared`, repeated uses for one row get the same value."""
         apply, subquery = self._apply, self._subquery
-        if ticket is self._last and (shared or self._remembers) and not apply.tests_anew:
+        if ticket is self._last and (shared or self._caches_results) and not apply.tests_anew:
             return self._last_value
         if apply.stops_early:
             self._last_value = wait_here(self._result(ticket, run))
@@ -323,7 +323,7 @@ class _TicketEvaluator:
             found = self.results.get(key, _UNKNOWN)
             if found is _UNKNOWN:
                 found = wait_here(self._result(ticket, run))
-                if self._remembers and _has_room(self.results, found, run):
+                if self._caches_results and _has_room(self.results, found, run):
                     self.results[key] = found
             self._last_value = subquery.value(found, ticket, run)
         self._last = ticket
@@ -335,8 +335,8 @@ class _TicketEvaluator:
         before = {column: outer[column] for column in self._apply.outer if column in outer}
         try:
             run.ahead = None
-            if self._ahead is not None and (place := self._place(ticket, run)) is not None:
-                await self._ahead.prepare(self._coming, place, run)
+            if self._ahead is not None and (position := self._place(ticket, run)) is not None:
+                await self._ahead.prepare(self._upcoming, position, run)
             self._subquery.correlated.enter(ticket, run)
             return await (
                 self._subquery.decided(ticket, run) if self._apply.stops_early else self._subquery.result(run)
@@ -347,23 +347,23 @@ class _TicketEvaluator:
     def _place(self, ticket: Row, run: Run) -> int | None:
         """Return a ticket's position among the upcoming ones, or None if it is out of order, as it is after a sort."""
         if self._batch:
-            self._sort_out(run)
-        place = self._places.get(id(ticket), -1)
-        if place < self._turn:
+            self._collect_upcoming(run)
+        position = self._places.get(id(ticket), -1)
+        if position < self._next_position:
             return None
-        self._turn = place + 1
-        return place
+        self._next_position = position + 1
+        return position
 
-    def _sort_out(self, run: Run) -> None:
+    def _collect_upcoming(self, run: Run) -> None:
         """Find the tickets of the last batch for which the subquery may need to run."""
-        coming: dict[Any, Row] = {}
+        upcoming: dict[Any, Row] = {}
         for row in each(self._batch):
             ticket: Row = row[-1]
             key = self._subquery.identity(ticket, run)
             if key not in self.results and self._is_reached(row, run):
-                coming.setdefault(key if self._remembers else id(ticket), ticket)
-        self._batch, self._coming, self._turn = [], list(coming.values()), 0
-        self._places = {id(ticket): place for place, ticket in enumerate(self._coming)}
+                upcoming.setdefault(key if self._caches_results else id(ticket), ticket)
+        self._batch, self._upcoming, self._next_position = [], list(upcoming.values()), 0
+        self._places = {id(ticket): position for position, ticket in enumerate(self._upcoming)}
 
     def _is_reached(self, row: Row, run: Run) -> bool:
         reached = self._apply.reached
@@ -394,7 +394,7 @@ def _has_room(results: dict[tuple[Any, ...], Any], found: Any, run: Run) -> bool
     return True
 
 
-def _exactly(value: Any) -> Any:
+def _exact_key(value: Any) -> Any:
     """Return a key that distinguishes 1.0 from 1.00, because equal numerics can still give different results."""
     return value.as_tuple() if type(value) is Decimal else value
 

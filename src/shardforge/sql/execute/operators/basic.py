@@ -101,12 +101,12 @@ class Operator(ABC):
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
         """Return all rows, charging their memory to `account`, or by default to the statement's account."""
-        kept = account or run.account
+        charged = account or run.account
         rows: list[Row] = Pile()
         cursor = self.open(run)
         try:
             while (batch := await cursor.next(ALL_ROWS)) is not None:
-                kept.hold(batch)
+                charged.hold(batch)
                 rows.extend(batch)
         finally:
             cursor.close()
@@ -269,7 +269,7 @@ class Project(Operator):
         self._project = project_function(outputs, source.layout)
         passed = [output.column if isinstance(output, ColumnRef) else None for output in outputs]
         self._renames = passed == list(source.columns)
-        self._passed = {
+        self._passed_columns = {
             column: output.column
             for column, output in zip(columns, outputs, strict=True)
             if isinstance(output, ColumnRef) and source.narrows(output.column)
@@ -277,10 +277,10 @@ class Project(Operator):
         self.selective = source.selective
 
     def narrows(self, column: ColumnId) -> bool:
-        return column in self._passed
+        return column in self._passed_columns
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        self._source.narrow(run, self._passed[column], values)
+        self._source.narrow(run, self._passed_columns[column], values)
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -342,17 +342,17 @@ class _Materialized(Staged):
         self._kept: list[list[Row]] | None = None
         self._size = 0
         """The size of `_kept` in bytes, while it is incomplete."""
-        self._moment = 0
+        self._settings_version = 0
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         run = self._run
         if self._cursor is None:
             if not run.memo.get(self._narrow):  # a narrowed result is not valid for the next execution
-                known: tuple[int, int, list[list[Row]]] | None = run.memo.get(self._operator)
-                self._moment = run.moment()
-                if known is not None:
-                    moment, size, batches = known
-                    if moment == self._moment:
+                cached: tuple[int, int, list[list[Row]]] | None = run.memo.get(self._operator)
+                self._settings_version = run.moment()
+                if cached is not None:
+                    version, size, batches = cached
+                    if version == self._settings_version:
                         self.ended = True
                         return iter(batches)
                     del run.memo[self._operator]
@@ -363,7 +363,7 @@ class _Materialized(Staged):
         if batch is None:
             self.ended = True
             if self._kept is not None:
-                run.memo[self._operator] = (self._moment, self._size, self._kept)
+                run.memo[self._operator] = (self._settings_version, self._size, self._kept)
                 self._size = 0
         elif self._kept is not None:
             size = size_of_rows(batch)

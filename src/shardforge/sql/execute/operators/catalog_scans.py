@@ -43,7 +43,7 @@ from shardforge.storage.rows.rowcodec import picker
 _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
 """The regular expression that psql sends for a name without wildcards, such as `^(orders)$`."""
 _LAST_ROWS: Final = "last rows"
-_SEARCHED: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
+_SEARCHABLE_TYPES: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
 """The column types by which cached rows can be looked up. For these, SQL equality matches Python equality."""
 _PATTERNS: Final = ("nameregexeq", "textregexeq", "nameregexeq_ascii", "textregexeq_ascii")
 _UNEQUAL: Final = "oidne"
@@ -62,43 +62,43 @@ class VirtualScan(Operator):
         known = [(column, place) for column, place in zip(node.columns, node.positions, strict=True) if place >= 0]
         self._finders = {p: finders[table.columns[p].name] for _, p in known if table.columns[p].name in finders}
         named = SCHEMA_COLUMNS.get(f"{table.schema}.{table.name}", ())
-        self._of_schemas = {place for _, place in known if table.columns[place].name in named}
+        self._schema_positions = {place for _, place in known if table.columns[place].name in named}
         """The positions of the columns that identify the schema of a row's relation."""
         self._places = {
             column: place
             for column, place in known
             if place in self._finders
-            or place in self._of_schemas
-            or (table.find is not None and table.columns[place].type_oid in _SEARCHED)
+            or place in self._schema_positions
+            or (table.find is not None and table.columns[place].type_oid in _SEARCHABLE_TYPES)
         }
         self._keys = {c for c, p in self._places.items() if p in self._finders or table.columns[p].name in KEYS}
-        self._given: list[tuple[ColumnId, Function, str]] = [
+        self._search_conditions: list[tuple[ColumnId, Function, str]] = [
             (column, compile_expression(value, {}), test)
             for column, value, test in self._conditions(node.asked)
             if may_run_early(value)
         ]
         self._is_visible = any(map(self._tests_visibility, walk.conjuncts(node.asked)))
-        grades = [self._grade(column) for column, _, test in self._given if test != _UNEQUAL]
+        grades = [self._grade(column) for column, _, test in self._search_conditions if test != _UNEQUAL]
         self.selective = max([OF_FEW_SCHEMAS if self._is_visible else 0, *grades])
 
     def _grade(self, column: ColumnId) -> int:
         """Return the selectivity grade of a condition on a column."""
-        place = self._places[column]
-        if lists_schemas(self._finders.get(place)):
+        position = self._places[column]
+        if lists_schemas(self._finders.get(position)):
             return FEW_SCHEMAS
-        return FEW_ROWS if column in self._keys else OF_FEW_SCHEMAS if place in self._of_schemas else 0
+        return FEW_ROWS if column in self._keys else OF_FEW_SCHEMAS if position in self._schema_positions else 0
 
     def _tests_visibility(self, condition: Expression) -> bool:
         """Whether a condition accepts only rows for relations in the search path."""
         if not isinstance(condition, tree.Call) or condition.name not in VISIBLE:
             return False
         column = without_relabel(condition.args[0])
-        place = self._places.get(column.column, -1) if isinstance(column, tree.ColumnRef) else -1
-        return self._finders.get(place) is VISIBLE[condition.name]
+        position = self._places.get(column.column, -1) if isinstance(column, tree.ColumnRef) else -1
+        return self._finders.get(position) is VISIBLE[condition.name]
 
     def _conditions(self, condition: Expression | None) -> Iterator[tuple[ColumnId, Expression, str]]:
         """Yield each searchable column, with its value, array or pattern, and the name of the comparison function."""
-        own = set(self.columns)
+        scan_columns = set(self.columns)
         for part in walk.conjuncts(condition):
             comparison = as_comparison(part)
             pairs: list[tuple[Expression, Expression]] = []
@@ -111,13 +111,13 @@ class VirtualScan(Operator):
                 pairs = [(part.args[0], part.args[1])]
             for side, value in pairs:
                 column = without_relabel(side)
-                known = not walk.references(value) & own and not walk.is_volatile(value)
-                if isinstance(column, tree.ColumnRef) and column.column in self._places and known:
+                is_row_independent = not walk.references(value) & scan_columns and not walk.is_volatile(value)
+                if isinstance(column, tree.ColumnRef) and column.column in self._places and is_row_independent:
                     yield column.column, value, test
                     break
 
     def narrows(self, column: ColumnId) -> bool:
-        return column in self._keys or self._places.get(column) in self._of_schemas
+        return column in self._keys or self._places.get(column) in self._schema_positions
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
         run.memo.setdefault(self, {})[column] = None if values is None else frozenset(values)
@@ -127,29 +127,29 @@ class VirtualScan(Operator):
 
     def rows(self, run: Run) -> list[Row]:
         """Return the rows for an execution that starts now."""
-        context, wanted = run.exec.virtual_context(), self._wanted(run)
-        relations = self._relations(context, wanted)
+        context, restrictions = run.exec.virtual_context(), self._wanted(run)
+        relations = self._relations(context, restrictions)
         if self._table.find is None:
-            wanted = [] if relations is None else [one for one in wanted if not one.negated]
+            restrictions = [] if relations is None else [one for one in restrictions if not one.negated]
         # Cache the result, because a subquery can repeat the scan for each outer row. Views such as pg_locks are not
         # cached, because they can change within a statement.
-        asked = (wanted, context.snapshot.version, context.search_path) if wanted else None
-        last: tuple[object, list[Row]] | None = run.memo.get((self, _LAST_ROWS))
-        if last is not None and last[0] == asked:
-            return last[1]
+        cache_key = (restrictions, context.snapshot.version, context.search_path) if restrictions else None
+        cached: tuple[object, list[Row]] | None = run.memo.get((self, _LAST_ROWS))
+        if cached is not None and cached[0] == cache_key:
+            return cached[1]
         pick, suffix = self._pick, (self._table.id,)
         rows: list[Row] = Pile()
-        for row in self._found(context, relations, wanted):
+        for row in self._found(context, relations, restrictions):
             rows.append(tuple(pick((*row, *suffix))))
             yield_point()
         if self._table.kind == "r":
-            run.memo[self, _LAST_ROWS] = asked, rows
+            run.memo[self, _LAST_ROWS] = cache_key, rows
         return rows
 
     def _wanted(self, run: Run) -> list[Wanted]:
         """Return the restrictions from the scan's own conditions and from the joins above it."""
         wanted = []
-        for column, function, test in self._given:
+        for column, function, test in self._search_conditions:
             try:
                 value = function((), run)
             except QueryError:  # another condition may prevent this one from being evaluated
@@ -179,20 +179,20 @@ class VirtualScan(Operator):
             return None
         return {relation.id for schema in each(schemas) for relation in snapshot.relations_of_schema(schema)}
 
-    def _prefers_index(self, wanted: list[Wanted], listed: int, total: int) -> bool:
+    def _prefers_index(self, restrictions: list[Wanted], listed: int, total: int) -> bool:
         """Whether the catalog table's own index (`find`) is cheaper than listing the relations of the wanted
         schemas.
         """
         if self._table.find is None or listed <= _LISTED_MAX:
             return False
         keys = {self._places[column] for column in self._keys}
-        return 2 * listed > total or any(one.place in keys and not one.negated for one in wanted)
+        return 2 * listed > total or any(one.place in keys and not one.negated for one in restrictions)
 
     def _schemas(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
         """Return the schemas that can contain matching relations, or None if they are unrestricted."""
         found = searched_schemas(context.snapshot, context.search_path) if self._is_visible else None
         for place, values, negated in wanted:
-            if place in self._of_schemas and not negated:
+            if place in self._schema_positions and not negated:
                 some = schemas_with(context.snapshot, values)
                 found = some if found is None else found & some
         return found

@@ -58,13 +58,13 @@ class With(Operator):
 
     def announce(self, run: Run, own: ExitStack) -> Cursor:
         """Register the CTEs and open the body. CTEs that need not outlive the body are closed by `own`."""
-        kept = own
+        stack = own
         if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING can read the outermost CTEs
-            changes, kept = run.memo[_CHANGES]
+            changes, stack = run.memo[_CHANGES]
             changes += self._changes
         for cte in self._ctes:
             rows = run.memo[cte.name] = CteRows(cte, run)
-            kept.callback(rows.close)
+            stack.callback(rows.close)
             run.ctes.pop(cte.name, None)
         for operator in self._inner:  # invalidate results that were cached for another outer row's CTEs
             run.memo.pop(operator, None)
@@ -246,10 +246,10 @@ class _CteReader(Staged):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         rows = self._rows
         if rows is None:
-            given = self._run.ctes.get(self._name)
-            if given is not None:
+            working_table = self._run.ctes.get(self._name)
+            if working_table is not None:
                 self.ended = True
-                return self._picked(given)
+                return self._picked(working_table)
             rows = self._rows = self._run.memo[self._name]
         if self._taken < len(rows.kept):
             batch: list[Row] | None = rows.kept[self._taken : self._taken + BATCH_ROWS]

@@ -51,16 +51,16 @@ class _FirstRows:
         self._account = account
         self._keys = keys
         self._seen: MutableMapping[Any, None] = {}
-        self._later: HashPartitions | None = None
+        self._spilled: HashPartitions | None = None
         self._level = level
 
     def of(self, rows: list[Any]) -> list[Any]:
         """Add rows, and return those already known to be the first of their key."""
         seen, keys = self._seen, self._keys(rows)
         fresh: list[Any] = []
-        if self._later is not None:
+        if self._spilled is not None:
             new = [(key, row) for key, row in zip(keys, rows, strict=True) if key not in seen]
-            self._later.add([key for key, _ in new], [row for _, row in new])
+            self._spilled.add([key for key, _ in new], [row for _, row in new])
             return fresh
         new_keys: list[Any] = []
         for key, row in zip(keys, rows, strict=True):
@@ -70,16 +70,16 @@ class _FirstRows:
                 fresh.append(row)
         self._seen = roomy(seen)
         if not _has_room(self._account, new_keys):
-            self._later = HashPartitions(self._account.file(), self._level)
+            self._spilled = HashPartitions(self._account.file(), self._level)
         return fresh
 
     def others(self) -> Iterator[list[Any]]:
         """Yield the first rows among the spilled ones, partition by partition."""
-        if self._later is None:
+        if self._spilled is None:
             return
         self._seen = {}
         self._account.release()
-        for part in self._later:
+        for part in self._spilled:
             with Account(self._run) as account:
                 inner = _FirstRows(self._run, account, self._keys, self._level + 1)
                 for rows in part:
@@ -94,14 +94,14 @@ class Distinct(Operator):
         super().__init__(source.columns)
         self._source = source
         self._on = key_function(on, source.layout) if on else None
-        self._whole = _whole_keys(row_key_function(types))
+        self._row_keys = _row_keys_function(row_key_function(types))
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
         source = self._source.open(run)
-        return _Firsts(source, self._whole, run) if self._on is None else _FirstsInOrder(source, self._on, run)
+        return _Firsts(source, self._row_keys, run) if self._on is None else _FirstsInOrder(source, self._on, run)
 
 
 class _Firsts(Staged):
@@ -139,18 +139,18 @@ class _FirstsInOrder(Staged):
             return one_batch([row for _, row in fresh])
         self._source.close()
         self.ended = True
-        return self._late()
+        return self._spilled_in_order()
 
-    def _late(self) -> Iterator[list[Row]]:
-        late = MergeSort(sort_by_first, _NUMBER, self._sorting.file)
+    def _spilled_in_order(self) -> Iterator[list[Row]]:
+        sorter = MergeSort(sort_by_first, _NUMBER, self._sorting.file)
         for pairs in self._firsts.others():
-            late.add(pairs, self._sorting)
-        late.finish(self._sorting)
-        for pairs in late.ordered():
+            sorter.add(pairs, self._sorting)
+        sorter.finish(self._sorting)
+        for pairs in sorter.ordered():
             yield [row for _, row in pairs]
 
 
-def _whole_keys(whole: Callable[[Row], Any] | None) -> Keys:
+def _row_keys_function(whole: Callable[[Row], Any] | None) -> Keys:
     return (lambda rows: rows) if whole is None else (lambda rows: list(map(whole, rows)))
 
 
@@ -172,7 +172,7 @@ class SetOperation(Operator):
         self._all = keep_all
         self._left = left
         self._right = right
-        self._keys = _whole_keys(key)
+        self._keys = _row_keys_function(key)
 
     def open(self, run: Run) -> Cursor:
         if self._op == "union":
@@ -196,8 +196,8 @@ class _Compared(Staged):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         rights, self._rights = self._rights, None
         if rights is not None:
-            while (some := await rights.next(ALL_ROWS)) is not None:
-                self._counted.count(self._keys(some))
+            while (right_batch := await rights.next(ALL_ROWS)) is not None:
+                self._counted.count(self._keys(right_batch))
                 yield_point()
             rights.close()
         batch = await self._lefts.next(goal)
@@ -237,20 +237,20 @@ class _Counted:
             if not count:
                 new_keys.append(key)
             counts[key] = count + 1 if self._all else 1
-        self._added(new_keys)
+        self._account_new_keys(new_keys)
 
-    def _added(self, new_keys: list[Any]) -> None:
+    def _account_new_keys(self, new_keys: list[Any]) -> None:
         self._counts = roomy(self._counts)
         if not _has_room(self._account, new_keys) and len(self._counts) > 1 and self._level < LEVELS_MAX:
-            self._divide()
+            self._spill()
 
-    def _divide(self) -> None:
+    def _spill(self) -> None:
         """Spill the counts, and send all further rows to disk."""
         rights = self._rights = HashPartitions(self._account.file(), self._level)
         self._lefts = HashPartitions(self._account.file(), self._level)
-        keys = _as_often(self._counts)
-        while some := list(islice(keys, BATCH_ROWS)):
-            rights.add(some, some)
+        keys = _repeated_keys(self._counts)
+        while batch := list(islice(keys, BATCH_ROWS)):
+            rights.add(batch, batch)
         self._counts = {}
         self._account.release()
 
@@ -269,7 +269,7 @@ class _Counted:
                 counts[key] = 1
                 new_keys.append(key)
                 found.append(row)
-        self._added(new_keys)
+        self._account_new_keys(new_keys)
         return found
 
     def _takes(self, key: Any) -> bool:
@@ -284,9 +284,9 @@ class _Counted:
         if self._rights is None or self._lefts is None:
             return
         for rights, lefts in zip(self._rights, self._lefts, strict=True):
-            yield from self._of_part(rights, lefts)
+            yield from self._process_partition(rights, lefts)
 
-    def _of_part(self, rights: Iterable[list[Any]], lefts: Iterable[list[Any]]) -> Iterator[list[Row]]:
+    def _process_partition(self, rights: Iterable[list[Any]], lefts: Iterable[list[Any]]) -> Iterator[list[Row]]:
         with Account(self._run) as account:
             inner = _Counted(self._run, account, keep_all=self._all, intersect=self._intersect, level=self._level + 1)
             for keys in rights:
@@ -296,7 +296,7 @@ class _Counted:
             yield from inner.others()
 
 
-def _as_often(counts: MutableMapping[Any, int]) -> Iterator[Any]:
+def _repeated_keys(counts: MutableMapping[Any, int]) -> Iterator[Any]:
     """Yield each key as many times as its count."""
     for key, count in counts.items():
         for _ in range(count):

@@ -47,10 +47,10 @@ def compile_set(call: tree.Call, layout: Layout, *, on_demand: bool = False) -> 
     function, strict, contextual = found.call, call.strict, found.needs_context
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
-        given = [argument(row, ctx) for argument in arguments]
-        if strict and None in given:
+        argument_values = [argument(row, ctx) for argument in arguments]
+        if strict and None in argument_values:
             return ()
-        result = function(ctx.eval, *given) if contextual else function(*given)
+        result = function(ctx.eval, *argument_values) if contextual else function(*argument_values)
         return () if result is None else result
 
     return values
@@ -72,9 +72,9 @@ class FunctionScan(Operator):
             _only_fields(_source(f)) if width == 1 and f.type != oids.RECORD and is_row_type(f.type) else _source(f)
             for f, width in zip(functions, widths, strict=True)
         ]
-        for place, function in enumerate(functions):
+        for position, function in enumerate(functions):
             if has_effects(function) and not walk.references(function):
-                self._functions[place] = partial(_called_once, self._functions[place])
+                self._functions[position] = partial(_called_once, self._functions[position])
         self._widths = widths
         self.selective = FEW_ROWS
         self._ordinality = ordinality
@@ -89,16 +89,16 @@ class FunctionScan(Operator):
         """Yield the batches of one execution. The first is as small as the goal."""
         sources = [iter(function((), run)) for function in self._functions]
         try:
-            yield from self._side_by_side(sources, goal)
+            yield from self._in_lockstep(sources, goal)
         finally:
             for source in sources:
                 let_go(source)
 
-    def _side_by_side(self, sources: list[Iterator[Any]], goal: int) -> Iterator[list[Row]]:
+    def _in_lockstep(self, sources: list[Iterator[Any]], goal: int) -> Iterator[list[Row]]:
         pace = Pace()
         if self._are_rows:
-            whole = zip_longest(*sources) if max(self._widths) == 1 else sources[0]
-            while batch := list(islice(whole, pace.size(goal))):
+            zipped = zip_longest(*sources) if max(self._widths) == 1 else sources[0]
+            while batch := list(islice(zipped, pace.size(goal))):
                 yield batch
             return
         missing = object()
@@ -141,15 +141,15 @@ def _called_once(function: SetFunction, row: Row, run: Run) -> Iterable[Any]:
     """Return the values of an uncorrelated function with side effects, calling it at most once per statement."""
     if not (run.outer or run.ctes):  # rescans occur only in subqueries, lateral joins and recursion
         return function(row, run)
-    kept: Spool | None = run.subqueries.get(function)
-    if kept is None:
-        kept, values = Spool(run.account), function(row, run)
+    cached: Spool | None = run.subqueries.get(function)
+    if cached is None:
+        cached, values = Spool(run.account), function(row, run)
         try:
-            kept.extend(values)
+            cached.extend(values)
         finally:
             let_go(values)
-        run.subqueries[function] = kept
-    return iter(kept)
+        run.subqueries[function] = cached
+    return iter(cached)
 
 
 def _source(function: Expression) -> SetFunction:
@@ -160,7 +160,7 @@ def _source(function: Expression) -> SetFunction:
     if isinstance(function, tree.XmlTable):
         return xml_table(function)
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
-        return _given_rows(function.index)
+        return _transition_table_source(function.index)
     if isinstance(function, tree.Call) and function.columns:
         return _declared_source(function, tuple(type_oid for _, type_oid, _ in function.columns), ())
     if isinstance(function, tree.FieldChecks) and function.type == oids.RECORD:
@@ -185,7 +185,7 @@ def _first_fields(records: Iterable[Any]) -> Iterable[Any]:
     return fields if type(records) is HeldRows else list(fields)
 
 
-def _given_rows(index: int) -> SetFunction:
+def _transition_table_source(index: int) -> SetFunction:
     """Return a source for a trigger's transition table, whose rows are passed as parameter `index`."""
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
@@ -207,10 +207,10 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
         return record
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
-        given = [argument(row, ctx) for argument in arguments]
-        records: Iterable[Any] = read(ctx.eval, *given)
+        argument_values = [argument(row, ctx) for argument in arguments]
+        records: Iterable[Any] = read(ctx.eval, *argument_values)
         # A strict call on NULL returns a row of NULLs, which is not checked.
-        if checks and not (call.strict and None in given):
+        if checks and not (call.strict and None in argument_values):
             records = map(partial(checked, ctx), records)
         return records if len(call.columns) > 1 else (record[0] for record in records)
 
@@ -249,20 +249,20 @@ class ProjectSet(Operator):
         self._source = source
         self.has_effects = has_effects(tuple(outputs))
         sets: list[tree.Call] = []
-        placed = [_lifted(output, sets) for output in outputs]
+        rewritten = [_extract_set_calls(output, sets) for output in outputs]
         width = len(source.columns)
         layout = dict(source.layout)
-        for place in range(len(sets)):
-            layout[_set_column(place)] = width + place
+        for position in range(len(sets)):
+            layout[_set_column(position)] = width + position
         self._sets = [_as_records(call, compile_set(call, source.layout, on_demand=is_noticed(call))) for call in sets]
-        functions = [compile_expression(output, layout) for output in placed]
+        functions = [compile_expression(output, layout) for output in rewritten]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
         leading = tuple(takewhile(lambda output: not walk.has_set(output), outputs))
         # In `SELECT f(), g()`, where g returns a set, f runs before g. But if a set-returning call is nested in an
         # expression, PostgreSQL starts all sets before it evaluates any output.
         are_bare = all(any(call is output for output in outputs) for call in sets)
-        shows = sees(sets, observable(leading)) or sees(leading, observable(sets))
-        count = len(leading) if are_bare and shows else 0
+        order_is_visible = sees(sets, observable(leading)) or sees(leading, observable(sets))
+        count = len(leading) if are_bare and order_is_visible else 0
         self._leading, self._following = functions[:count], functions[count:]
         """The outputs that are evaluated before a row's sets start, and the outputs evaluated afterwards.
 
@@ -320,11 +320,11 @@ def _as_records(call: tree.Call, values: SetFunction) -> SetFunction:
     return lambda row, ctx: (None if value is None else Record(value, types, names) for value in values(row, ctx))
 
 
-def _set_column(place: int) -> ColumnId:
-    return ColumnId(-1000 - place)
+def _set_column(position: int) -> ColumnId:
+    return ColumnId(-1000 - position)
 
 
-def _lifted(output: Expression, sets: list[tree.Call]) -> Expression:
+def _extract_set_calls(output: Expression, sets: list[tree.Call]) -> Expression:
     """Replace the set-returning calls in an output with columns, and add the calls to `sets`. Nesting is rejected."""
 
     def change(node: Any) -> Any:

@@ -51,7 +51,7 @@ class IndexJoin(Operator):
         """Whether only the existence of a match matters."""
         self.has_effects = right.has_effects or has_effects(condition)
         self.ahead = _Ahead(right, None if self.only_asks else self.right_nulls, keeps_alone=self.keeps_alone)
-        if right.access.single and right.judges_alike() and _keys_follow_from(left, right):
+        if right.access.single and right.has_fixed_condition() and _key_depends_only_on_left(left, right):
             left.announce_to(self.ahead.expect)
 
     def open(self, run: Run) -> Cursor:
@@ -103,16 +103,16 @@ async def _partners_by_key(right: TableScanOperator, keys: list[bytes | None], r
     """Return the row for each unique key, or None. Each key is read and decoded once."""
     yield_point()
     found: Partners = dict.fromkeys(keys)
-    wanted = [key for key in found if key is not None]
-    run.exec.usage.of(right.access.used).scans += len(wanted)
-    entries = await present(wanted, run)
+    lookup_keys = [key for key in found if key is not None]
+    run.exec.usage.of(right.access.used).scans += len(lookup_keys)
+    entries = await present(lookup_keys, run)
     rows = await right.rows_of_entries(entries, run)
     for entry, row in zip(entries, rows, strict=True):
         found[entry[0]] = row
     return found
 
 
-def _keys_follow_from(left: Operator, right: TableScanOperator) -> bool:
+def _key_depends_only_on_left(left: Operator, right: TableScanOperator) -> bool:
     """Whether the lookup key depends only on the left row, so that it can be computed at any time."""
     access = right.node.access
     values = (*[match.expression for match in access.equal], *(access.shard or ()))
@@ -158,22 +158,22 @@ class _LookUps(Cursor):
             return self._joined_to_points(lefts, await self._points(lefts))
         spans: list[Bounds] = []
         owners: list[int] = []
-        may_leave_calls = join.has_effects and (run.stops or join.only_asks)
-        plain = reader.inverted is None and reader.owns is None and not reader.access.point and not may_leave_calls
-        for place, row in enumerate(lefts if plain else []):
-            if place % ROWS == ROWS - 1:
+        may_skip_effects = join.has_effects and (run.stops or join.only_asks)
+        can_batch = reader.inverted is None and reader.owns is None and not reader.access.point and not may_skip_effects
+        for index, row in enumerate(lefts if can_batch else []):
+            if index % ROWS == ROWS - 1:
                 yield_point()
-            own = reader.spans(row, run)
-            if len(own) > 1 and reader.access.merged:
-                plain = False
+            row_spans = reader.spans(row, run)
+            if len(row_spans) > 1 and reader.access.merged:
+                can_batch = False
                 break
-            spans += own
-            owners += [place] * len(own)
+            spans += row_spans
+            owners += [index] * len(row_spans)
             if len(spans) >= SPANS_MAX:
-                self._source.put_back(len(lefts) - place - 1)
-                lefts = lefts[: place + 1]
+                self._source.put_back(len(lefts) - index - 1)
+                lefts = lefts[: index + 1]
                 break
-        if not plain:
+        if not can_batch:
             self._source.put_back(len(lefts) - 1)
             self._lefts, self._done = lefts[:1], 0
             right = join.right
@@ -182,8 +182,8 @@ class _LookUps(Cursor):
             return []
         run.exec.usage.of(reader.used).scans += len(lefts)
         if join.only_asks:
-            met = await self._have_partners(lefts, spans, owners)
-            return [row for row, has in zip(lefts, met, strict=True) if has is not join.keeps_alone]
+            has_match = await self._have_partners(lefts, spans, owners)
+            return [row for row, has in zip(lefts, has_match, strict=True) if has is not join.keeps_alone]
         self._lefts, self._done, self._owners = lefts, 0, owners
         self._scan = run.reader.open_scan(
             spans, reverse=reader.access.reverse, remote_filter=join.right.remote_filter(run)
@@ -203,10 +203,10 @@ class _LookUps(Cursor):
         join, run = self._join, self._run
         test = join.test
         out: list[Row] = []
-        for place, left in enumerate(lefts):
-            if place % ROWS == ROWS - 1:
+        for index, left in enumerate(lefts):
+            if index % ROWS == ROWS - 1:
                 yield_point()
-            right = rights[place]
+            right = rights[index]
             if right is None or (test is not None and not test(left + right, run)):
                 if join.keeps_alone:
                     out.append(left if join.only_asks else left + join.right_nulls)
@@ -220,25 +220,25 @@ class _LookUps(Cursor):
         """Return whether each row has a match. Rounds read growing batches, up to a cap, for rows without one."""
         join, run = self._join, self._run
         right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)
-        met, most = [False] * len(lefts), 1
+        has_match, limit = [False] * len(lefts), 1
         while spans:
             heads = await run.reader.spans_many(
-                spans, most, reverse=right.access.access.reverse, remote_filter=remote_filter
+                spans, limit, reverse=right.access.access.reverse, remote_filter=remote_filter
             )
             rows = await right.rows_of_entries([entry for head in heads for entry in head.pairs], run)
             at = 0
             for owner, head in zip(owners, heads, strict=True):
                 for row in rows[at : at + len(head.pairs)]:
-                    if row is not None and not met[owner] and (test is None or test(lefts[owner] + row, run)):
-                        met[owner] = True
+                    if row is not None and not has_match[owner] and (test is None or test(lefts[owner] + row, run)):
+                        has_match[owner] = True
                 at += len(head.pairs)
                 if test is not None:
                     yield_point()
-            left = [(owner, head.rest) for owner, head in zip(owners, heads, strict=True) if not met[owner]]
-            owners = [owner for owner, rest in left if rest is not None]
-            spans = [rest for _, rest in left if rest is not None]
-            most = max(min(4 * most, BATCH_ROWS // (len(spans) or 1)), 1)
-        return met
+            unmatched = [(owner, head.rest) for owner, head in zip(owners, heads, strict=True) if not has_match[owner]]
+            owners = [owner for owner, remaining_span in unmatched if remaining_span is not None]
+            spans = [remaining_span for _, remaining_span in unmatched if remaining_span is not None]
+            limit = max(min(4 * limit, BATCH_ROWS // (len(spans) or 1)), 1)
+        return has_match
 
     async def _go_on(self, goal: int) -> list[Row]:
         """Read the next matches for the current batch, and return the joined rows."""
@@ -247,8 +247,8 @@ class _LookUps(Cursor):
             entries = await scan.next(self._right_pace.size(goal))
             if entries is not None:
                 owners = self._owners
-                places = [owners[number] for number in scan.numbers]
-                return self._joined(places, await join.right.rows_of_entries(entries, run))
+                left_indexes = [owners[number] for number in scan.numbers]
+                return self._joined(left_indexes, await join.right.rows_of_entries(entries, run))
         elif partners is not None:
             found = await partners.next(1 if join.only_asks else goal)
             if found is not None:
@@ -263,20 +263,20 @@ class _LookUps(Cursor):
 
     def _joined(self, places: list[int], rights: list[Row | None]) -> list[Row]:
         join, run, lefts, done = self._join, self._run, self._lefts, self._done
-        test, extends = join.test, join.keeps_alone and not join.only_asks
+        test, pads_unmatched = join.test, join.keeps_alone and not join.only_asks
         out: list[Row] = []
         for at, right in enumerate(rights):
             if at % ROWS == ROWS - 1:
                 yield_point()
             if right is None:
                 continue
-            place = places[at]
-            joined = lefts[place] + right
+            index = places[at]
+            joined = lefts[index] + right
             if test is None or test(joined, run):
-                if extends and done < place:
-                    out += [left + join.right_nulls for left in lefts[done:place]]
+                if pads_unmatched and done < index:
+                    out += [left + join.right_nulls for left in lefts[done:index]]
                 out.append(joined)
-                done = place + 1
+                done = index + 1
         self._done = done
         return out
 

@@ -26,7 +26,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, BatchLimiter, Cursor, Liste
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
-from shardforge.sql.execute.rows import join_keys_function, key_takes_room
+from shardforge.sql.execute.rows import join_keys_function, key_needs_memory
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.row_files import HashPartitions, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
@@ -102,7 +102,7 @@ class _Join(Operator):
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         """Like `_left_keys`, for right rows."""
 
-    def _filled(self, table: Table, rows: list[Row], run: Run, account: Account) -> Table:
+    def _add_to_table(self, table: Table, rows: list[Row], run: Run, account: Account) -> Table:
         """Add right rows to the hash table. Rows without a key match nothing, and are kept only for a full join."""
         keys, before = self._right_keys(rows, run), len(table)
         for key, row in zip(keys, rows, strict=True):
@@ -129,66 +129,66 @@ class _Join(Operator):
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
         """Open the join over these left rows. It takes ownership of their cursor, which can be partly consumed."""
 
-    def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: _Met) -> list[Row]:
+    def _partners(self, row: Row, rights: Sequence[Row], run: Run, matched: _Met) -> list[Row]:
         """Join a row to its matches among `rights`. A full join also records which right rows have matched."""
         if self._kind != "full":
             return self._matching(row, rights, run)
         out: list[Row] = []
         for right in each(rights):
             if joined := self._matching(row, (right,), run):
-                met.ids[id(right)] = None
+                matched.ids[id(right)] = None
                 out += joined
-        met.ids = roomy(met.ids)
+        matched.ids = roomy(matched.ids)
         return out
 
     def _add(self, row: Row, rights: Sequence[Row], run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
         """Append the join's output for one left row to `out`, and yield its contents whenever it is full."""
-        kind, alone = self._kind, True
-        full = 1 if self.has_effects and run.stops else BATCH_ROWS
-        for some in chunks(rights, 1) if self.has_effects else _portions(rights):
-            if joined := self._partners(row, some, run, met):
-                alone = False
+        kind, unmatched = self._kind, True
+        batch_size = 1 if self.has_effects and run.stops else BATCH_ROWS
+        for chunk in chunks(rights, 1) if self.has_effects else _portions(rights):
+            if joined := self._partners(row, chunk, run, met):
+                unmatched = False
                 if kind in ("semi", "anti"):
                     break
                 out += joined
-                if len(out) >= full:
-                    yield _taken(out)
-        if kind == ("anti" if alone else "semi"):
+                if len(out) >= batch_size:
+                    yield _drain(out)
+        if kind == ("anti" if unmatched else "semi"):
             out.append(row)
-        elif alone and kind in ("left", "full"):
+        elif unmatched and kind in ("left", "full"):
             out.append(row + self._right_nulls)
-        if len(out) >= full:
-            yield _taken(out)
+        if len(out) >= batch_size:
+            yield _drain(out)
 
     def _alone(self, rights: Iterable[Sequence[Row]], met: _Met) -> Iterator[list[Row]]:
         """Yield the output of a full join for the unmatched right rows."""
-        nulls, left = self._left_nulls, chain.from_iterable(rights)
-        while some := list(islice(left, BATCH_ROWS)):
+        nulls, remaining = self._left_nulls, chain.from_iterable(rights)
+        while chunk := list(islice(remaining, BATCH_ROWS)):
             yield_point()
-            if out := [nulls + right for right in some if id(right) not in met.ids]:
+            if out := [nulls + right for right in chunk if id(right) not in met.ids]:
                 yield out
 
     def _on_disk(self, lefts: RowFile, rights: Iterable[list[Row]], run: Run) -> Iterator[list[Row]]:
         """Join two files. The whole left file is scanned once for each memory-sized chunk of the right file."""
-        kind, has_met = self._kind, bytearray(lefts.count)
+        kind, left_matched = self._kind, bytearray(lefts.count)
         for table in self._tables(rights, run):
-            met, at = _Met(), 0
+            matched, at = _Met(), 0
             for batch in lefts:
                 out: list[Row] = []
                 for row, key in zip(batch, self._left_keys(batch, run), strict=True):
-                    for some in _portions(() if key is None else table.get(key, ())):
-                        if joined := self._partners(row, some, run, met):
-                            if kind == "semi" and not has_met[at]:
+                    for chunk in _portions(() if key is None else table.get(key, ())):
+                        if joined := self._partners(row, chunk, run, matched):
+                            if kind == "semi" and not left_matched[at]:
                                 out.append(row)
                             elif kind not in ("semi", "anti"):
                                 out += joined
-                            has_met[at] = 1
+                            left_matched[at] = 1
                             if len(out) >= BATCH_ROWS:
-                                yield _taken(out)
+                                yield _drain(out)
                     at += 1
                 yield out
             if kind == "full":
-                yield from self._alone(table.values(), met)
+                yield from self._alone(table.values(), matched)
             table = {}
         if kind in ("left", "full", "anti"):
             nulls = () if kind == "anti" else self._right_nulls
@@ -196,8 +196,8 @@ class _Join(Operator):
             for batch in lefts:
                 yield [
                     row + nulls
-                    for row, met_one in zip(batch, has_met[at : at + len(batch)], strict=True)
-                    if not met_one
+                    for row, is_matched in zip(batch, left_matched[at : at + len(batch)], strict=True)
+                    if not is_matched
                 ]
                 at += len(batch)
 
@@ -205,7 +205,7 @@ class _Join(Operator):
         table: Table = {}
         with Account(run) as account:
             for batch in rights:
-                table = self._filled(table, batch, run, account)
+                table = self._add_to_table(table, batch, run, account)
                 if account.is_full:
                     yield table
                     table = {}
@@ -231,18 +231,18 @@ class HashJoin(_Join):
         super().__init__(kind, columns, left, right, condition, left_first)
         self._keys_of_left = join_keys_function(left_keys, left.layout)
         self._keys_of_right = join_keys_function(right_keys, right.layout)
-        self._keys_take_room = any(key_takes_room(key, right.layout) for key in right_keys)
+        self._keys_take_room = any(key_needs_memory(key, right.layout) for key in right_keys)
         self._plain = condition is None
         columns_of_keys = [
-            (ours.column, theirs.column)
-            for ours, theirs in zip(map(without_relabel, left_keys), map(without_relabel, right_keys), strict=True)
-            if isinstance(ours, ColumnRef) and isinstance(theirs, ColumnRef)
+            (left_key.column, theirs.column)
+            for left_key, theirs in zip(map(without_relabel, left_keys), map(without_relabel, right_keys), strict=True)
+            if isinstance(left_key, ColumnRef) and isinstance(theirs, ColumnRef)
         ]
         to_left = [pair for pair in columns_of_keys if left.narrows(pair[0])]
         to_right = [pair for pair in columns_of_keys if right.narrows(pair[1])]
-        self._to_left = to_left if kind in ("inner", "semi") and not left_first else []
+        self._narrows_left_by = to_left if kind in ("inner", "semi") and not left_first else []
         """The (left, right) key columns through which the right rows can narrow the left side."""
-        self._to_right = [] if kind == "full" else to_right
+        self._narrows_right_by = [] if kind == "full" else to_right
         """The key columns through which the left rows can narrow the right side. The left side is then read first."""
         self._right_narrowed = object()
         grades = [left.selective, right.selective if kind == "inner" else 0]
@@ -253,12 +253,12 @@ class HashJoin(_Join):
             run.memo[self._right_narrowed] = True
         super().narrow(run, column, values)
 
-    def _begins_right(self, run: Run) -> bool:
+    def _reads_right_first(self, run: Run) -> bool:
         """Whether the right side is read first and narrows the left. The answer is constant within a run."""
-        if not self._to_left:
+        if not self._narrows_left_by:
             return False
         is_better = self._right.selective >= max(self._left.selective, OF_FEW_SCHEMAS)
-        return not self._to_right or is_better or self._right_narrowed in run.memo
+        return not self._narrows_right_by or is_better or self._right_narrowed in run.memo
 
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
         return self._keys_of_left(rows, run)
@@ -272,46 +272,46 @@ class HashJoin(_Join):
     async def _build(self, run: Run, account: Account) -> tuple[Table, HashPartitions | None]:
         """Build the hash table from the right side, or partition that side on disk if it is too large."""
         table: Table = {}
-        divided: HashPartitions | None = None
+        spilled: HashPartitions | None = None
         source = self._right.open(run)
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
-                if divided is not None:
-                    divided.add(self._right_keys(batch, run), batch)
+                if spilled is not None:
+                    spilled.add(self._right_keys(batch, run), batch)
                     continue
-                table = self._filled(table, batch, run, account)
+                table = self._add_to_table(table, batch, run, account)
                 yield_point()
                 if account.is_full:
-                    divided = HashPartitions(account.file())
+                    spilled = HashPartitions(account.file())
                     keyed = _keyed(table)
-                    while some := list(islice(keyed, BATCH_ROWS)):
-                        divided.add([key for key, _ in some], [row for _, row in some])
+                    while chunk := list(islice(keyed, BATCH_ROWS)):
+                        spilled.add([key for key, _ in chunk], [row for _, row in chunk])
                     table = {}
                     account.release()
         finally:
             source.close()
-        return table, divided
+        return table, spilled
 
-    async def _look_left(self, lefts: Cursor, run: Run) -> Cursor:
+    async def _narrow_right(self, lefts: Cursor, run: Run) -> Cursor:
         """Read the left side first and, if it is small, narrow the right side to its key values."""
         head: list[Row] = []
         while len(head) <= NARROWING_MAX and (batch := await lefts.next(BATCH_ROWS)) is not None:
             head += batch
         ended = len(head) <= NARROWING_MAX
-        for ours, theirs in self._to_right:
-            place = self._left.layout[ours]
-            self._right.narrow(run, theirs, {row[place] for row in head} if ended else None)
+        for left_key, right_key in self._narrows_right_by:
+            offset = self._left.layout[left_key]
+            self._right.narrow(run, right_key, {row[offset] for row in head} if ended else None)
         return Listed(head, None if ended else lefts)
 
-    def _narrow_left(self, table: Table, is_whole: bool, run: Run) -> None:
-        if not self._begins_right(run):
+    def _narrow_left(self, table: Table, is_complete: bool, run: Run) -> None:
+        if not self._reads_right_first(run):
             return
-        for ours, theirs in self._to_left:
-            place, few = self._right.layout[theirs], is_whole and len(table) <= NARROWING_MAX
-            wanted = {row[place] for found in table.values() for row in each(found)} if few else None
-            self._left.narrow(run, ours, wanted)
+        for left_key, right_key in self._narrows_left_by:
+            offset, few = self._right.layout[right_key], is_complete and len(table) <= NARROWING_MAX
+            key_values = {row[offset] for found in table.values() for row in each(found)} if few else None
+            self._left.narrow(run, left_key, key_values)
 
-    def _part_by_part(self, lefts: HashPartitions, rights: HashPartitions, run: Run) -> Iterator[list[Row]]:
+    def _join_partitions(self, lefts: HashPartitions, rights: HashPartitions, run: Run) -> Iterator[list[Row]]:
         for left, right in zip(lefts, rights, strict=True):
             yield from self._on_disk(left, right, run)
 
@@ -330,16 +330,16 @@ class HashJoin(_Join):
         elif self._kind == "anti":
             out += [row for row, key in keyed if key not in table]
         else:
-            partners, alone = table.get, [self._right_nulls] if self._kind == "left" else []
-            out += [row + right for row, key in keyed for right in partners(key, alone)]
+            partners, no_match = table.get, [self._right_nulls] if self._kind == "left" else []
+            out += [row + right for row, key in keyed for right in partners(key, no_match)]
         if len(out) >= BATCH_ROWS:
-            yield _taken(out)
+            yield _drain(out)
 
-    def _join_each(self, rows: list[Row], table: Table, run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
+    def _join_each(self, rows: list[Row], table: Table, run: Run, matched: _Met, out: list[Row]) -> Iterator[list[Row]]:
         """Probe one row at a time."""
         for row, key in zip(rows, self._left_keys(rows, run), strict=True):
             yield_point()
-            yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
+            yield from self._add(row, () if key is None else table.get(key, ()), run, matched, out)
 
 
 class _Joining(Staged):
@@ -349,9 +349,9 @@ class _Joining(Staged):
         super().__init__()
         self._lefts = self.hold(lefts)
         self._run = run
-        self._met = _Met()
+        self._matched = _Met()
 
-    async def _begin_left(self, goal: int) -> bool:
+    async def _fetch_first_left(self, goal: int) -> bool:
         """Fetch the first left rows before reading the right side. If there are none, end the join and return False."""
         first = await self._lefts.next(goal_of_left(goal, self._run))
         if first is None:
@@ -366,15 +366,15 @@ class _Hashed(_Joining):
         super().__init__(lefts, run)
         self._join = join
         self._table: Table | None = None
-        self._at_once = False
+        self._probes_in_bulk = False
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         join, run, table = self._join, self._run, self._table
         if table is None:
-            if join._left_first and not await self._begin_left(goal):
+            if join._left_first and not await self._fetch_first_left(goal):
                 return one_batch([])
-            if join._to_right and not join._begins_right(run):
-                self._lefts = await join._look_left(self._lefts, run)
+            if join._narrows_right_by and not join._reads_right_first(run):
+                self._lefts = await join._narrow_right(self._lefts, run)
             account = self.hold(Account(run))
             table, rights = await join._build(run, account)
             join._narrow_left(table, rights is None, run)
@@ -383,13 +383,13 @@ class _Hashed(_Joining):
             if not table and join._kind in ("inner", "semi"):
                 self.ended = True
                 return one_batch([])
-            self._table, self._at_once = table, join._plain and join._kind != "full" and _few(table)
+            self._table, self._probes_in_bulk = table, join._plain and join._kind != "full" and _has_few_partners(table)
             self._lefts = join.as_needed(self._lefts, run)
         batch = await self._lefts.next(goal_of_left(goal, run))
         if batch is not None:
-            return join._probed(batch, table, run, self._met, self._at_once)
+            return join._probed(batch, table, run, self._matched, self._probes_in_bulk)
         self.ended = True
-        return join._alone(table.values() if join._kind == "full" else (), self._met)
+        return join._alone(table.values() if join._kind == "full" else (), self._matched)
 
     async def _divided(self, rights: HashPartitions, account: Account) -> Iterator[list[Row]]:
         lefts = HashPartitions(account.file())
@@ -397,7 +397,7 @@ class _Hashed(_Joining):
             lefts.add(self._join._left_keys(batch, self._run), batch)
         self._lefts.close()
         self.ended = True
-        return self._join._part_by_part(lefts, rights, self._run)
+        return self._join._join_partitions(lefts, rights, self._run)
 
 
 def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
@@ -414,14 +414,14 @@ def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
     return (rows,) if rows else ()
 
 
-def _taken(out: list[Row]) -> list[Row]:
+def _drain(out: list[Row]) -> list[Row]:
     """Return a copy of the list, and clear the original."""
     rows = out.copy()
     out.clear()
     return rows
 
 
-def _few(table: Table) -> bool:
+def _has_few_partners(table: Table) -> bool:
     """Whether no key has more than PARTNERS_MAX rows."""
     return all(len(rows) <= PARTNERS_MAX for rows in each(table.values()))
 
@@ -452,11 +452,11 @@ class NestedLoop(_Join):
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
         return _Looped(self, lefts, run) if self._subquery is None else _Lateral(self, self._subquery, lefts, run)
 
-    def _tried(self, batch: list[Row], rights: Sequence[Row], run: Run, met: _Met) -> Iterator[list[Row]]:
+    def _join_batch(self, batch: list[Row], rights: Sequence[Row], run: Run, matched: _Met) -> Iterator[list[Row]]:
         out: list[Row] = []
         for row in batch:
             yield_point()
-            yield from self._add(row, rights, run, met, out)
+            yield from self._add(row, rights, run, matched, out)
         yield out
 
 
@@ -471,26 +471,26 @@ class _Looped(_Joining):
         self._rights: Sequence[Row] | None = None
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
-        join, run, kept = self._join, self._run, self._kept
+        join, run, spool = self._join, self._run, self._kept
         if self._rights is None:
-            if join._left_first and not await self._begin_left(goal):
+            if join._left_first and not await self._fetch_first_left(goal):
                 return one_batch([])
             source = self.hold(join._right.open(run))
-            while (some := await source.next(ALL_ROWS)) is not None:
-                kept.add(some)
+            while (chunk := await source.next(ALL_ROWS)) is not None:
+                spool.add(chunk)
             source.close()
-            if kept.on_disk:
+            if spool.on_disk:
                 lefts = RowFile(self._account.file())
-                while (some := await self._lefts.next(ALL_ROWS)) is not None:
-                    lefts.add(some)
+                while (chunk := await self._lefts.next(ALL_ROWS)) is not None:
+                    lefts.add(chunk)
                 self.ended = True
-                return join._on_disk(lefts, kept.batches(), run)
-            self._rights = kept.for_random_access()
+                return join._on_disk(lefts, spool.batches(), run)
+            self._rights = spool.for_random_access()
         batch = await self._lefts.next(goal_of_left(goal, run))
         if batch is not None:
-            return join._tried(batch, self._rights, run, self._met)
+            return join._join_batch(batch, self._rights, run, self._matched)
         self.ended = True
-        return join._alone(kept.batches() if join._kind == "full" else (), self._met)
+        return join._alone(spool.batches() if join._kind == "full" else (), self._matched)
 
 
 class _Lateral(Cursor):
@@ -510,10 +510,10 @@ class _Lateral(Cursor):
 
     async def next(self, goal: int) -> list[Row] | None:
         join, run = self._join, self._run
-        kind, enough = join._kind, 1 if run.stops else min(goal, BATCH_ROWS)
-        only_asks = kind in ("semi", "anti")
+        kind, batch_size = join._kind, 1 if run.stops else min(goal, BATCH_ROWS)
+        existence_only = kind in ("semi", "anti")
         out: list[Row] = []
-        while len(out) < enough:
+        while len(out) < batch_size:
             if self._at == len(self._lefts):
                 if out:
                     break
@@ -527,14 +527,14 @@ class _Lateral(Cursor):
                     await self._ahead.prepare(self._lefts, self._at, run)
                 self._rights, self._alone = join.as_needed(self._subquery.plan.open(run), run), True
             self._subquery.enter(row, run)
-            rights = await self._rights.next(1 if only_asks else goal)
+            rights = await self._rights.next(1 if existence_only else goal)
             yield_point()
             if rights is not None:
                 joined = join._matching(row, rights, run)
                 self._alone = self._alone and not joined
-                if not only_asks:
+                if not existence_only:
                     out += joined
-                if not only_asks or self._alone:
+                if not existence_only or self._alone:
                     continue
             self._rights.close()
             self._rights = None

@@ -47,28 +47,28 @@ class KeptKeys(Operator):
 
     async def has_key(self, run: Run) -> bool:
         """Whether the current outer row has a match."""
-        known: _Known | None = run.memo.get(self)
-        if known is None or known.moment != run.moment():
-            known = _Known(run)
-            await self._read(known, None, run)
-            run.memo[self] = known  # only after the read, or a failed one would look like an empty source
-        if not known.count:  # the outer row's key is not evaluated if there is no row to compare it with
+        cache: _Known | None = run.memo.get(self)
+        if cache is None or cache.moment != run.moment():
+            cache = _Known(run)
+            await self._read(cache, None, run)
+            run.memo[self] = cache  # only after the read, or a failed one would look like an empty source
+        if not cache.count:  # the outer row's key is not evaluated if there is no row to compare it with
             return False
         key = self._sought([()], run)[0]
         if key is None:
             return False
-        return key in known.keys or (not known.is_complete and await self._read(known, key, run))
+        return key in cache.keys or (not cache.is_complete and await self._read(cache, key, run))
 
     async def _read(self, known: _Known, key: Any, run: Run) -> bool:
         """Reread the source, further than before and at least until `key` appears. Return whether it did.
 
         If `key` is None, any row counts as a match.
         """
-        least, count, is_found = max(known.count * _GROWTH, self._first), 0, False
+        min_rows, count, is_found = max(known.count * _GROWTH, self._first), 0, False
         cursor = self._source.open(run)
         try:
-            while not (is_found and count >= least):
-                batch = await cursor.next(least)
+            while not (is_found and count >= min_rows):
+                batch = await cursor.next(min_rows)
                 if batch is None:
                     known.is_complete = True
                     break

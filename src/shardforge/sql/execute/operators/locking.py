@@ -31,7 +31,7 @@ from shardforge.txn.rows import HeldLock, Isolation, Locked
 
 POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
 RUNS_AVERAGED: Final = 8
-_NOT_OF_A_ROW: Final = ("40", "53", "55", "57")
+_NON_ROW_ERRORS: Final = ("40", "53", "55", "57")
 """The SQLSTATE classes caused by other transactions, resource exhaustion or cancellation, and not by a row."""
 
 
@@ -49,13 +49,13 @@ class Choices:
         self._before: dict[bytes, HeldLock | None] = {}
         """For each chosen row, the lock that the transaction held on it before the statement, if any."""
         self._wanted: set[bytes] = set()
-        self._again = False
+        self._is_retry = False
         self.reads_ahead = True
         """Whether the statement can read candidates that it may not use. Cleared if one of them raises an error."""
 
     def note(self, keys: Sequence[bytes], transaction: Transaction, *, skips: bool) -> None:
         """Record that the current attempt is about to lock these rows."""
-        if self._again:
+        if self._is_retry:
             self._wanted.update(keys)
         if skips:
             for key in keys:
@@ -69,12 +69,12 @@ class Choices:
 
     def restart(self) -> None:
         """Prepare for a retry of the statement."""
-        self._again = True
+        self._is_retry = True
         self._wanted.clear()
 
     def release_unwanted(self, transaction: Transaction) -> None:
         """After the last attempt, release the rows that only earlier attempts chose."""
-        if self._again and transaction.streamed is None and transaction.row_locks.spans is None:
+        if self._is_retry and transaction.streamed is None and transaction.row_locks.spans is None:
             for key, before in each(self._before.items()):
                 if key not in self._wanted and key not in transaction.writes.values:
                     set_back(transaction, key, before)
@@ -139,7 +139,7 @@ class LockRows(Operator):
         decided = await lock_first(transaction, keys, self._strength, count)
         choices: Choices | None = run.memo.get(Choices)
         if choices is not None:
-            choices.note_new([keys[place] for place, is_locked in enumerate(decided) if is_locked])
+            choices.note_new([keys[index] for index, is_locked in enumerate(decided) if is_locked])
         return decided
 
     async def _take(self, keys: Sequence[bytes], policy: WaitPolicy, run: Run) -> list[Locked]:
@@ -181,7 +181,7 @@ class _Locked(Cursor):
             count = len(decided) or min(goal, len(batch))
             self._source.put_back(len(batch) - count)
             if decided:
-                locked = [batch[place] for place in range(count) if decided[place]]
+                locked = [batch[index] for index in range(count) if decided[index]]
             else:
                 locked = await operator.lock(batch[:count], run)
             skipped += count - len(locked)
@@ -198,7 +198,7 @@ class _Locked(Cursor):
         try:
             return await self._source.next(goal + spare)
         except QueryError as error:
-            if not self._has_read_ahead or error.sqlstate.startswith(_NOT_OF_A_ROW):
+            if not self._has_read_ahead or error.sqlstate.startswith(_NON_ROW_ERRORS):
                 raise
             choices.reads_ahead = False  # the error may come from a row that the statement would never reach
             raise Restart from None

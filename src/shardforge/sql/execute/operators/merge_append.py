@@ -55,7 +55,7 @@ class _Merging(Cursor):
             number = heapq.heappop(self._heap)[1]
             merged.append(self._waiting[number].pop())
             if self._waiting[number]:
-                self._offer(number)
+                self._push_head(number)
             else:
                 self._drained = number
         return merged or None
@@ -67,9 +67,9 @@ class _Merging(Cursor):
             self._cursors[number].close()
         else:
             self._waiting[number] = rows[::-1]
-            self._offer(number)
+            self._push_head(number)
 
-    def _offer(self, number: int) -> None:
+    def _push_head(self, number: int) -> None:
         row = self._waiting[number][-1]
         heapq.heappush(self._heap, ([key(row, self._run) for key in self._keys], number))
 

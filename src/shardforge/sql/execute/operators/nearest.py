@@ -34,7 +34,7 @@ _ROWS_ASSUMED: Final = 100_000
 _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 
-def value_ahead(operand: Function, run: Run) -> Any:
+def try_evaluate(operand: Function, run: Run) -> Any:
     """Evaluate the value that distances are measured from, before reading any row. Returns None on an error.
 
     The sort above evaluates it again, and raises the error only if some row qualifies.
@@ -50,7 +50,7 @@ class NearestRows(Operator):
 
     def __init__(self, node: NearestScan) -> None:
         super().__init__(node.columns)
-        self._whole = TableScanOperator(node.scan)
+        self._full_scan = TableScanOperator(node.scan)
         self._top = compiled_top(node.top)
         self._around = compile_expression(node.around, {})
         self._extent = EXTENTS[node.around.type]
@@ -61,7 +61,7 @@ class NearestRows(Operator):
         self._strip = AccessReader(node.scan.table, access, {_LOW: 0, _HIGH: 1})
 
     def open(self, run: Run) -> Cursor:
-        return _Nearest(self, self._whole, run)
+        return _Nearest(self, self._full_scan, run)
 
     async def candidates(self, run: Run) -> Cursor | None:
         """Open a cursor over stored (key, value) pairs that include the nearest rows.
@@ -69,26 +69,26 @@ class NearestRows(Operator):
         None means that no row matches.
         """
         strip = await self._strip_around(run)
-        return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
+        return self._full_scan.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
 
     async def _strip_around(self, run: Run) -> tuple[float, float] | None:
         """Return the x range that contains the nearest points, or None if it is unbounded."""
-        wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
-        if not wanted or around is None or self._whole.may_wait:
+        limit, origin = first_rows(self._top, run), try_evaluate(self._around, run)
+        if not limit or origin is None or self._full_scan.may_wait:
             return None
-        left, right = self._extent(around)
+        left, right = self._extent(origin)
         if not math.isfinite(left) or not math.isfinite(right):
             return None
-        distances = await self._some_distances(left, wanted, run)
-        if len(distances) < wanted:
+        distances = await self._sample_distances(left, limit, run)
+        if len(distances) < limit:
             return None
-        farthest = heapq.nsmallest(wanted, distances)[-1]
+        farthest = heapq.nsmallest(limit, distances)[-1]
         return None if math.isinf(farthest) else (least(left - farthest), greatest(right + farthest))
 
-    async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
+    async def _sample_distances(self, edge: float, limit: int, run: Run) -> list[float]:
         """Return the distances of a sample of rows adjacent to `edge`, sized so that both steps cost about the same."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
-        count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
+        count = limit + math.isqrt(int(max(rows, _ROWS_ASSUMED) * limit))
         spans = [
             (span, reverse)
             for reverse in (False, True)
@@ -104,7 +104,7 @@ class NearestRows(Operator):
                     row_keys += [value for _, value in chunk]
         stored = await run.reader.get_many(row_keys)
         found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
-        distances = [self._distance(row, run) for row in self._whole.rows(found, run)]
+        distances = [self._distance(row, run) for row in self._full_scan.rows(found, run)]
         return [math.inf if distance != distance else distance for distance in distances]
 
 

@@ -20,7 +20,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.operators.nearest import value_ahead
+from shardforge.sql.execute.operators.nearest import try_evaluate
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
 from shardforge.sql.execute.pairs import present
@@ -53,10 +53,10 @@ class NearestTexts(Operator):
         self._reader = InvertedReader(node.scan.table, Access(node.index), {})
 
     def open(self, run: Run) -> Cursor:
-        wanted, text = first_rows(self._top, run), value_ahead(self._around, run)
-        if not wanted or text is None or self.whole.may_wait:
+        limit, text = first_rows(self._top, run), try_evaluate(self._around, run)
+        if not limit or text is None or self.whole.may_wait:
             return self.whole.open(run)
-        return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], wanted, run)
+        return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], limit, run)
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
         """Count how many of the terms each row has, by row key. Returns an empty result if memory runs out."""
@@ -102,11 +102,11 @@ class _Nearest(Staged):
         if self._candidates is None:
             self._counts = await self._operator.counts(self._terms, self.hold(Account(self._run)), self._run)
             self._candidates = _candidates(self._counts, len(self._terms))
-        least, keys = self._candidates.pop() if self._candidates else (1.0, [])
-        if len(self._nearest) == self._wanted and -self._nearest[0] < least - _ROUNDING:
+        lower_bound, keys = self._candidates.pop() if self._candidates else (1.0, [])
+        if len(self._nearest) == self._wanted and -self._nearest[0] < lower_bound - _ROUNDING:
             self.ended = True
             return one_batch([])
-        return one_batch(await self._fetched(keys) if keys else await self._not_counted(goal))
+        return one_batch(await self._fetched(keys) if keys else await self._rows_sharing_no_term(goal))
 
     async def _fetched(self, keys: list[bytes]) -> list[Row]:
         operator, run = self._operator, self._run
@@ -119,10 +119,10 @@ class _Nearest(Staged):
             push(self._nearest, -operator.distance(row, run))
         return rows
 
-    async def _not_counted(self, goal: int) -> list[Row]:
-        whole = self._operator.whole
+    async def _rows_sharing_no_term(self, goal: int) -> list[Row]:
+        full_scan = self._operator.whole
         if self._others is None:
-            self._others = self.hold(whole.open_pairs(self._run, ALL_ROWS) or Listed([]))
+            self._others = self.hold(full_scan.open_pairs(self._run, ALL_ROWS) or Listed([]))
         found = await self._others.next(goal)
         self.ended = found is None
-        return whole.rows([pair for pair in found or () if pair[0] not in self._counts], self._run)
+        return full_scan.rows([pair for pair in found or () if pair[0] not in self._counts], self._run)

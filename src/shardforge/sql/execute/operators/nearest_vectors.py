@@ -92,27 +92,27 @@ class NearestVectors(Operator):
         self._vectors = values_function(node.vector, source.layout)
         self._around = compile_expression(node.around, {})
         self._top = compiled_top(node.top)
-        self._within = [compile_expression(bound, {nodes.DISTANCE: 0}) for bound in node.within]
+        self._distance_bounds = [compile_expression(bound, {nodes.DISTANCE: 0}) for bound in node.within]
 
     def open(self, run: Run) -> Cursor:
         return _Nearest(self, run)
 
     async def begin(self, run: Run, account: Account) -> Cursor:
         """Open the cursor over the rows of one execution."""
-        wanted, around, scan = first_rows(self._top, run), self._around((), run), self._indexed
-        if scan is not None and wanted and around:
-            rows = await self._by_index(scan, around, wanted, run, account)
+        limit, query_vector, scan = first_rows(self._top, run), self._around((), run), self._indexed
+        if scan is not None and limit and query_vector:
+            rows = await self._by_index(scan, query_vector, limit, run, account)
             if rows is not None:
                 return Listed(rows)
             account.release()
         if scan is not None:
             run.memo[_memo_key(scan)] = None
-        if not wanted or not around:
+        if not limit or not query_vector:
             return self._source.open(run)
-        return self._admitted(NearestSoFar(self._metric, around, wanted), around, run)
+        return self._admitted(NearestSoFar(self._metric, query_vector, limit), query_vector, run)
 
-    def _admitted(self, nearest: NearestSoFar, around: bytes | str, run: Run) -> Cursor:
-        return _Admitted(self._source.open(run), self._vectors, nearest, max(_BATCH_BYTES // len(around), 1), run)
+    def _admitted(self, nearest: NearestSoFar, query_vector: bytes | str, run: Run) -> Cursor:
+        return _Admitted(self._source.open(run), self._vectors, nearest, max(_BATCH_BYTES // len(query_vector), 1), run)
 
     async def _by_index(
         self, scan: nodes.VectorScan, around: bytes | str, wanted: int, run: Run, account: Account
@@ -142,7 +142,7 @@ class NearestVectors(Operator):
             finally:
                 cursor.close()
             found = nearest.count_below(proposal.reach)
-            if found == wanted or not all(bound((proposal.reach,), run) for bound in self._within):
+            if found == wanted or not all(bound((proposal.reach,), run) for bound in self._distance_bounds):
                 return rows
             share = (found + 0.5) / count  # the fraction of proposed rows that qualify
             count = max(2 * count, int(1.3 * (wanted + 1) / share))
@@ -161,10 +161,10 @@ def _breadth(index: Index, run: Run) -> int:
 
 def _exact_cost(scan: nodes.VectorScan, size: int, share: float) -> float:
     """Estimate the cost of an exact search, in rows fetched by key. An index for the conditions can reduce it."""
-    whole = size / FETCH_COST
+    scan_cost = size / FETCH_COST
     if scan.race is not None:
-        return min(whole, share * size)
-    return whole if scan.scan.access.whole else min(whole, max(share * size, scan.rows))
+        return min(scan_cost, share * size)
+    return scan_cost if scan.scan.access.whole else min(scan_cost, max(share * size, scan.rows))
 
 
 class _Nearest(Cursor):

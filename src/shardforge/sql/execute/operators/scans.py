@@ -40,7 +40,7 @@ class TableScanOperator(Operator):
         self.node = node
         self.access = AccessReader(node.table, node.access, layout or {})
         self._condition = ScanCondition(node)
-        self._unsettled = self._without_search()
+        self._residual_condition = self._without_search()
         self.reader: RowReader = self._condition.reader
         self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
         self._entries = EntryReader(node.table, node.access.index, node.attnums) if node.index_only else None
@@ -86,8 +86,8 @@ class TableScanOperator(Operator):
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
             return None  # with a filter, each span would be read until it has a match, however far that is
         sieve = self.access.sieve
-        onward = None if sieve is None else sieve.onward
-        return RemoteFilter(lambda: maker.make(run), onward, lambda rows: self._count_filtered(rows, run))
+        skip_ahead = None if sieve is None else sieve.onward
+        return RemoteFilter(lambda: maker.make(run), skip_ahead, lambda rows: self._count_filtered(rows, run))
 
     def _count_filtered(self, rows: int, run: Run) -> None:
         """Count the rows that remote shards filtered out in the statistics, but not as work done by this process."""
@@ -102,10 +102,10 @@ class TableScanOperator(Operator):
     def rows(self, found: Pairs, run: Run) -> list[Row]:
         """Decode the pairs, and return the rows that satisfy the scan's condition."""
         if not self.fetches:
-            return self.passing(self._of_entries(found), run)
-        inverted, unsettled = self.access.inverted, self._unsettled
-        if unsettled is not None and inverted is not None and inverted.is_exact(run):
-            return unsettled.rows(found, run)
+            return self.passing(self._decode_entries(found), run)
+        inverted, residual = self.access.inverted, self._residual_condition
+        if residual is not None and inverted is not None and inverted.is_exact(run):
+            return residual.rows(found, run)
         return self._condition.rows(found, run)
 
     def row_key(self, ctx: Any) -> bytes | None:
@@ -114,16 +114,16 @@ class TableScanOperator(Operator):
 
     def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
         found, condition = [(key, value)], self._condition
-        return condition.rows(found, ctx) if self.fetches else condition.passing(self._of_entries(found), ctx)
+        return condition.rows(found, ctx) if self.fetches else condition.passing(self._decode_entries(found), ctx)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
         """Return one element per pair: its row, or None if it fails the condition."""
         if self.fetches:
             return self._condition.aligned_rows(found, run)
-        rows = self._of_entries(found)
+        rows = self._decode_entries(found)
         return list(rows) if self.filter is None else [row if self.passing([row], run) else None for row in rows]
 
-    def _of_entries(self, found: Pairs) -> list[Row]:
+    def _decode_entries(self, found: Pairs) -> list[Row]:
         return [()] * len(found) if self._entries is None else self._entries.rows(found)
 
     async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
@@ -138,12 +138,12 @@ class TableScanOperator(Operator):
     def first_scan(self) -> Operator | None:
         return self
 
-    def judges_alike(self) -> bool:
+    def has_fixed_condition(self) -> bool:
         """Whether the condition has no side effects, and selects the same rows in all executions of a statement."""
         return not self.may_wait and walk.references(self.node.condition).issubset(self.columns)
 
     def announce_to(self, expectant: Expectant) -> None:
-        if self.judges_alike():
+        if self.has_fixed_condition():
             self._expectant = expectant
 
     async def announce(self, found: Pairs, run: Run) -> None:
@@ -239,18 +239,18 @@ class Correlated:
 
     def __init__(self, plan: Operator, given: list[tuple[ColumnId, int]]) -> None:
         self.plan = plan
-        self._given = given
+        self._outer_offsets = given
         scan = plan.first_scan()
         self._scan = scan if isinstance(scan, TableScanOperator) and _depends_on(scan, given) else None
 
     def read_ahead(self) -> ReadAhead | None:
         """Return a prefetcher for one execution's outer rows, or None if the subquery does not start with a lookup."""
         scan = self._scan
-        return None if scan is None else ReadAhead(scan, self._given)
+        return None if scan is None else ReadAhead(scan, self._outer_offsets)
 
     def enter(self, row: Row, run: Run) -> None:
         """Bind `row` as the current outer row."""
-        for column, offset in self._given:
+        for column, offset in self._outer_offsets:
             run.outer[column] = row[offset]
 
 

@@ -24,8 +24,8 @@ from shardforge.sql.execute.expressions import (
 )
 from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
-from shardforge.sql.execute.rows import key_takes_room, may_wait, project_function, values_function
+from shardforge.sql.execute.ordering import SLOW_SORT_BATCH, order_of, put_in_order
+from shardforge.sql.execute.rows import key_needs_memory, may_wait, project_function, values_function
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
@@ -35,7 +35,7 @@ from shardforge.sql.types.registry import sort_key
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = limits.declare(__name__, "TOP_ROWS_MAX", 10_000, small=2)
 """A LIMIT up to this size uses a top-N sort. A larger one sorts all rows."""
-ROWS_OF_A_SAMPLE: Final = 64
+ROWS_PER_SAMPLE: Final = 64
 """To estimate the memory of sort keys, one key is computed for every this many rows."""
 
 
@@ -75,14 +75,14 @@ class Order:
         self._measured = [
             compiled
             for key, compiled in zip(keys, self.keys, strict=True)
-            if key_takes_room(key.expression, layout) and not may_wait(key.expression)
+            if key_needs_memory(key.expression, layout) and not may_wait(key.expression)
         ]
 
     def sort(self, rows: list[Row], ctx: Any) -> None:
         """Sort rows in place with one stable pass per key, starting with the last key."""
         if self._ctid_breaks_ties:  # two ctids can be incomparable, so compare them only to break ties
-            places = Pile([key.place(row, ctx) for key in self.keys] for row in each(rows))
-            put_in_order(rows, order_of(places))
+            row_keys = Pile([key.place(row, ctx) for key in self.keys] for row in each(rows))
+            put_in_order(rows, order_of(row_keys))
             return
         for key in reversed(self.keys):
             key.sort(rows, ctx)
@@ -97,7 +97,7 @@ class Order:
     def count_keys(self, rows: list[Row], run: Run, account: Account) -> None:
         """Account for the memory that the sort keys of these rows will use."""
         if self._measured and rows:
-            samples = len(rows) // ROWS_OF_A_SAMPLE + 1
+            samples = len(rows) // ROWS_PER_SAMPLE + 1
             size = 0
             for number in range(1, samples + 1):
                 row = rows[number * 40_503 % 65_537 % len(rows)]  # pseudorandom, because data is often periodic
@@ -107,15 +107,15 @@ class Order:
 
     async def of_all(self, source: Cursor, run: Run, account: Account) -> MergeSort:
         """Read all rows of a cursor into a sorter, and close the cursor."""
-        found = self.merge_sort(run, account)
+        sorter = self.merge_sort(run, account)
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
                 self.count_keys(batch, run, account)
-                found.add(batch, account)
+                sorter.add(batch, account)
         finally:
             source.close()
-        found.finish(account)
-        return found
+        sorter.finish(account)
+        return sorter
 
 
 class _SortKey:
@@ -154,36 +154,36 @@ class _SortKey:
 
     def sort(self, rows: list[Row], ctx: Any) -> None:
         """Sort rows in place by this key alone. The sort is stable."""
-        few = len(rows) <= SLOW_AT_ONCE
-        by: list[Any] = [] if few else Pile()
+        few = len(rows) <= SLOW_SORT_BATCH
+        sort_values: list[Any] = [] if few else Pile()
         has_null = False
-        for start in range(0, len(rows), SLOW_AT_ONCE):
-            found = self._comparable(rows[start : start + SLOW_AT_ONCE], ctx)
+        for start in range(0, len(rows), SLOW_SORT_BATCH):
+            found = self._comparable(rows[start : start + SLOW_SORT_BATCH], ctx)
             has_null = has_null or any(value is None for value in found)
-            by.extend(found)
+            sort_values.extend(found)
             yield_point()
         if has_null:
             last = 0 if self._nulls_first != self._descending else 1
-            for at in range(len(by)):
-                by[at] = (last,) if by[at] is None else (1 - last, by[at])
-                if at % SLOW_AT_ONCE == SLOW_AT_ONCE - 1:
+            for at in range(len(sort_values)):
+                sort_values[at] = (last,) if sort_values[at] is None else (1 - last, sort_values[at])
+                if at % SLOW_SORT_BATCH == SLOW_SORT_BATCH - 1:
                     yield_point()
-        order = order_of(by, descending=self._descending)
+        order = order_of(sort_values, descending=self._descending)
         if few:
             rows[:] = [rows[at] for at in order]
         else:
             put_in_order(rows, order)
 
-    def not_behind(self, rows: list[Row], last: Row, ctx: Any) -> list[Row]:
+    def not_after(self, rows: list[Row], last: Row, ctx: Any) -> list[Row]:
         """Return the rows that do not sort after `last` by this key."""
         bound, values, nulls_first = self._comparable([last], ctx)[0], self._comparable(rows, ctx), self._nulls_first
         if bound is None:
             return [row for at, row in enumerate(rows) if values[at] is None] if nulls_first else rows
-        kept: list[Row] = []
+        result: list[Row] = []
         for at, value in enumerate(values):
             if nulls_first if value is None else not (value < bound if self._descending else bound < value):
-                kept.append(rows[at])
-        return kept
+                result.append(rows[at])
+        return result
 
 
 class _FirstRows:
@@ -223,7 +223,7 @@ class _FirstRows:
                     account.release()
                 if self._computed is not None:
                     batch = [row + values for row, values in zip(batch, self._computed(batch, run), strict=True)]
-                uncounted = batch if last is None else order.keys[0].not_behind(batch, last, run)
+                uncounted = batch if last is None else order.keys[0].not_after(batch, last, run)
                 best += uncounted
                 if len(best) > 2 * wanted:
                     order.sort(best, run)
@@ -236,19 +236,19 @@ class _FirstRows:
             source.close()
         if spilled is None:
             order.sort(best, run)
-            return chunks(self._as_given(best[:wanted]))
+            return chunks(self._without_keys(best[:wanted]))
         spilled.rows.extend(best)
         spilled.finish(account)
         return self._merged(spilled, wanted)
 
     def _merged(self, spilled: MergeSort, wanted: int) -> Iterator[list[Row]]:
         for rows in spilled.ordered():
-            yield self._as_given(rows[:wanted])
+            yield self._without_keys(rows[:wanted])
             wanted -= len(rows)
             if wanted <= 0:
                 return
 
-    def _as_given(self, rows: list[Row]) -> list[Row]:
+    def _without_keys(self, rows: list[Row]) -> list[Row]:
         return rows if self._computed is None else [row[: self._width] for row in rows]
 
 
@@ -290,11 +290,11 @@ class Sort(Operator):
 
     async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
         """Sort the source, and return the batches of one execution."""
-        wanted = None if self._top is None else first_rows(self._top, run)
-        if wanted is None and self._is_volatile:  # merging spilled rows would reevaluate their keys
-            wanted = ALL_ROWS
-        if wanted is not None and self._first is not None:
-            return await self._first.of(self._source.open(run), wanted, run, account)
+        row_limit = None if self._top is None else first_rows(self._top, run)
+        if row_limit is None and self._is_volatile:  # merging spilled rows would reevaluate their keys
+            row_limit = ALL_ROWS
+        if row_limit is not None and self._first is not None:
+            return await self._first.of(self._source.open(run), row_limit, run, account)
         found = await self._order.of_all(self._source.open(run), run, account)
         return found.ordered()
 
@@ -354,25 +354,25 @@ class _Limited(Cursor):
         self._source = source
         self._with_ties = with_ties
         self._run = run
-        self._left = -1
+        self._remaining = -1
         self._skip = 0
         self._last: Row | None = None
         """The last row within the limit, while more of its ties can follow."""
 
     async def next(self, goal: int) -> list[Row] | None:
-        if self._left < 0:
-            self._left, self._skip = self._limit.counts(self._run)
-        while self._left or self._last is not None:
-            left, skip = self._left, self._skip
-            batch = await self._source.next(max(min(goal, left) + skip, 1))
+        if self._remaining < 0:
+            self._remaining, self._skip = self._limit.counts(self._run)
+        while self._remaining or self._last is not None:
+            remaining, skip = self._remaining, self._skip
+            batch = await self._source.next(max(min(goal, remaining) + skip, 1))
             if batch is None:
                 return None
             if skip:
                 batch, self._skip = batch[skip:], max(skip - len(batch), 0)
-            taken = batch if len(batch) <= left else batch[:left]
-            if left < ALL_ROWS:
-                self._left = left - len(taken)
-            if self._with_ties and not self._left:
+            taken = batch if len(batch) <= remaining else batch[:remaining]
+            if remaining < ALL_ROWS:
+                self._remaining = remaining - len(taken)
+            if self._with_ties and not self._remaining:
                 taken = taken + self._ties(batch[len(taken) :], taken[-1] if taken else self._last)
             if taken:
                 return taken

@@ -40,13 +40,13 @@ class StreamedWindow(Window):
     def __init__(self, node: nodes.Window, streaming: nodes.Streaming, source: Operator) -> None:
         super().__init__(node, source)
         self.early = streaming.early
-        self._settled = [self._settling(call) for call in node.calls] if self.early else []
+        self._settled = [self._settled_counter(call) for call in node.calls] if self.early else []
         last = streaming.last
         self.bound = None if last is None else compile_expression(last.bound, {})
         self.rank_at = 0 if last is None else len(source.columns) + last.call
         """The offset of the rank column. The output ends once this rank exceeds `bound`."""
 
-    def _settling(self, call: tree.WindowCall) -> Settled:
+    def _settled_counter(self, call: tree.WindowCall) -> Settled:
         if call.aggregate is None and call.name in RANKS:
             return lambda rows, peers, run: len(rows)
         if call.aggregate is None and call.name in SHIFTS:
@@ -57,11 +57,11 @@ class StreamedWindow(Window):
     def open(self, run: Run) -> Cursor:
         return _Streamed(self, run)
 
-    def of_beginning(self, rows: Sequence[Row], known: Spool, run: Run) -> Iterator[list[Row]]:
+    def settled_rows(self, rows: Sequence[Row], argument_cache: Spool, run: Run) -> Iterator[list[Row]]:
         """Return the settled rows among a partition's first rows, with their window values."""
         peers = self._peers(rows, run)
         count = min(settled(rows, peers, run) for settled in self._settled)
-        return self._with_values(chunks(Section(rows, 0, count)), rows, known, peers, run)
+        return self._with_values(chunks(Section(rows, 0, count)), rows, argument_cache, peers, run)
 
 
 def _settled_by_shift(distance: Function, direction: int, rows: Sequence[Row], _: Peers, run: Run) -> int:
@@ -90,9 +90,9 @@ class _Streamed(Staged):
         self._known = Spool(self._arguments)
         """The values of the arguments with side effects, for the partition so far. They must not be reevaluated."""
         self._key: Row = ()
-        self._given = 0
+        self._returned = 0
         """The number of the partition's rows that have been returned."""
-        self._computed = 0
+        self._last_evaluated_size = 0
         """The partition's row count when it was last evaluated."""
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
@@ -116,23 +116,23 @@ class _Streamed(Staged):
                 yield from self._end_partition()
                 self._key = key
             self._kept.add(list(rows))
-        if window.early and not self._kept.on_disk and len(self._kept) >= 2 * self._computed:
-            self._computed = len(self._kept)
-            yield from self._not_yet_given(window.of_beginning(self._kept.for_random_access(), self._known, run))
+        if window.early and not self._kept.on_disk and len(self._kept) >= 2 * self._last_evaluated_size:
+            self._last_evaluated_size = len(self._kept)
+            yield from self._not_yet_given(window.settled_rows(self._kept.for_random_access(), self._known, run))
 
     def _end_partition(self) -> Iterator[list[Row]]:
-        if len(self._kept) > self._given:
+        if len(self._kept) > self._returned:
             yield from self._not_yet_given(self._window.of_partition(self._kept, self._known, self._run, self._account))
         self._account.release()
         self._arguments.release()
         self._known = Spool(self._arguments)
-        self._kept, self._given, self._computed = Spool(self._account), 0, 0
+        self._kept, self._returned, self._last_evaluated_size = Spool(self._account), 0, 0
 
     def _not_yet_given(self, batches: Iterator[list[Row]]) -> Iterator[list[Row]]:
         """Skip the rows that were already returned. `batches` starts at the partition's first row."""
-        passed = 0
+        seen = 0
         for rows in batches:
-            fresh = rows[max(self._given - passed, 0) :]
-            passed += len(rows)
-            self._given += len(fresh)
+            fresh = rows[max(self._returned - seen, 0) :]
+            seen += len(rows)
+            self._returned += len(fresh)
             yield fresh

@@ -56,7 +56,7 @@ class _Stretches(Cursor):
         self._goal = 1
         self._current: tuple[Any, ...] = ()
 
-    async def _filled(self) -> bool:
+    async def _fill_buffer(self) -> bool:
         if self._at == len(self._rows) and not self._ended:
             rows = await self.source.next(self._goal)
             self._rows, self._at, self._ended = rows or [], 0, rows is None
@@ -65,13 +65,13 @@ class _Stretches(Cursor):
     async def begin(self, goal: int) -> bool:
         """Advance to the next stretch, and return whether there is one."""
         self._goal = goal + 1  # the end of a stretch is detected only at the following row
-        if not await self._filled():
+        if not await self._fill_buffer():
             return False
         self._current = self._key(self._rows[self._at], self._run)
         return True
 
     async def next(self, goal: int) -> list[Row] | None:
-        if not await self._filled():
+        if not await self._fill_buffer():
             return None
         rows, start = self._rows, self._at
         while self._at < len(rows) and self._key(rows[self._at], self._run) == self._current:

@@ -28,21 +28,21 @@ class LateArguments:
         self.functions: list[Function] = []
         """One function per column. Each takes a row that includes the preceding columns."""
         self._width = width
-        self.calls = [self._over_columns(call) for call in calls]
+        self.calls = [self._extract_arguments(call) for call in calls]
 
-    def _over_columns(self, call: tree.WindowCall) -> tree.WindowCall:
+    def _extract_arguments(self, call: tree.WindowCall) -> tree.WindowCall:
         aggregate = call.aggregate
         if aggregate is None:
             return replace(call, args=tuple([self._column(arg, None) for arg in call.args]))
         condition = aggregate.filter or call.filter
-        wanted = None if condition is None else self._column(condition, None)
-        args = tuple([self._column(arg, wanted) for arg in aggregate.args])
-        return replace(call, aggregate=replace(aggregate, args=args, filter=wanted))
+        filter_value = None if condition is None else self._column(condition, None)
+        args = tuple([self._column(arg, filter_value) for arg in aggregate.args])
+        return replace(call, aggregate=replace(aggregate, args=args, filter=filter_value))
 
-    def _column(self, value: tree.Expression, wanted: tree.Expression | None) -> tree.Expression:
+    def _column(self, value: tree.Expression, filter_value: tree.Expression | None) -> tree.Expression:
         if not is_delicate(value):
             return value
-        guarded = value if wanted is None else tree.Case(((wanted, value),), None, value.type)
+        guarded = value if filter_value is None else tree.Case(((filter_value, value),), None, value.type)
         column = tree.ColumnId(-1 - len(self.functions))
         self.layout[column] = self._width + len(self.functions)
         self.functions.append(compile_expression(guarded, self.layout))
@@ -55,7 +55,7 @@ class WithArguments(Sequence[Any]):
     def __init__(self, rows: Sequence[Row], functions: list[Function], known: Spool, run: Run) -> None:
         self._rows = rows
         self._functions = functions
-        self._known = known
+        self._cache = known
         self._run = run
 
     def __len__(self) -> int:
@@ -64,9 +64,9 @@ class WithArguments(Sequence[Any]):
     def __getitem__(self, at: Any) -> Any:
         if isinstance(at, slice):
             return [self[number] for number in range(len(self))[at]]
-        for number in each(range(len(self._known), at + 1)):
-            self._known.extend((self._computed(self._rows[number]),))
-        return (*self._rows[at], *self._known[at])
+        for number in each(range(len(self._cache), at + 1)):
+            self._cache.extend((self._computed(self._rows[number]),))
+        return (*self._rows[at], *self._cache[at])
 
     def _computed(self, row: Row) -> Row:
         values: Row = ()

@@ -57,8 +57,8 @@ class Peers:
         self._end_at(count)
 
     def _end_at(self, end: int) -> None:
-        for some in parts(range(len(self.end), end)):
-            self.end.extend(repeat(end, len(some)))
+        for chunk in parts(range(len(self.end), end)):
+            self.end.extend(repeat(end, len(chunk)))
 
 
 class Window(Operator):
@@ -74,8 +74,8 @@ class Window(Operator):
         self._order = [order_key(key, layout) for key in node.order_by]
         self._frames = FrameFinder(node.frame, node.order_by, layout)
         late = LateArguments(node.calls, layout, len(source.columns))
-        self._late = late.functions
-        self.has_effects = bool(self._late)
+        self._late_arguments = late.functions
+        self.has_effects = bool(self._late_arguments)
         self._calls = [self._compiled(call, late.layout) for call in late.calls]
 
     def _compiled(self, call: tree.WindowCall, layout: Layout) -> Compute:
@@ -86,9 +86,9 @@ class Window(Operator):
             raise unsupported(f"window function {call.name}")
         arguments, frames = row_function(call.args, layout), self._frames  # capturing `self` would create a cycle
 
-        def compute(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
+        def compute(rows: Sequence[Row], extended_rows: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
             frame_of = frames.finder(rows, peers.start, peers.end, run)
-            return function(Partition(_Arguments(given, arguments, run), peers.start, peers.end, frame_of))
+            return function(Partition(_Arguments(extended_rows, arguments, run), peers.start, peers.end, frame_of))
 
         return compute
 
@@ -169,10 +169,10 @@ class Window(Operator):
 
     def computed(self, found: MergeSort, run: Run, partitions: Account, arguments: Account) -> Iterator[list[Row]]:
         """Yield the rows with their window values. Both accounts are released after each partition."""
-        for kept in self._partitions(found, run, partitions):
+        for spool in self._partitions(found, run, partitions):
             yield_point()
-            yield from self.of_partition(kept, Spool(arguments), run, partitions)
-            del kept  # free it before the next partition is read
+            yield from self.of_partition(spool, Spool(arguments), run, partitions)
+            del spool  # free it before the next partition is read
             partitions.release()
             arguments.release()
 
@@ -191,28 +191,28 @@ class Window(Operator):
         self, portions: Iterable[Sequence[Row]], rows: Sequence[Row], known: Spool, peers: Peers, run: Run
     ) -> Iterator[list[Row]]:
         """Append the window values to `portions`, which cover a prefix of the partition's `rows` or all of them."""
-        given = WithArguments(rows, self._late, known, run) if self._late else rows
-        results = [iter(compute(rows, given, peers, run)) for compute in self._calls]
-        if self._late and run.stops:
+        extended_rows = WithArguments(rows, self._late_arguments, known, run) if self._late_arguments else rows
+        results = [iter(compute(rows, extended_rows, peers, run)) for compute in self._calls]
+        if self._late_arguments and run.stops:
             portions = _one_by_one(portions)
         for portion in portions:
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Spool]:
         """Yield the sorted rows of each partition in turn."""
-        where = account if found.on_disk else None
-        kept, last = Spool(where), None
+        spill_account = account if found.on_disk else None
+        spool, last = Spool(spill_account), None
         for batch in found.ordered():
             start = 0
             for at, key in enumerate(self.partition(row, run) for row in batch) if self.partition else ():
-                if key != last and (kept or at > start):
-                    kept.add(batch[start:at])
-                    yield kept
-                    kept, start = Spool(where), at
+                if key != last and (spool or at > start):
+                    spool.add(batch[start:at])
+                    yield spool
+                    spool, start = Spool(spill_account), at
                 last = key
-            kept.add(batch[start:])
-        if kept:
-            yield kept
+            spool.add(batch[start:])
+        if spool:
+            yield spool
 
 
 def _one_by_one(portions: Iterable[Sequence[Row]]) -> Iterator[Sequence[Row]]:
@@ -234,9 +234,9 @@ class _Windowed(Staged):
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         run = self._run
-        found = await self._window.sorted_rows(run, self.hold(Account(run)))
+        sorter = await self._window.sorted_rows(run, self.hold(Account(run)))
         self.ended = True
-        return self._window.computed(found, run, self.hold(Account(run)), self.hold(Account(run)))
+        return self._window.computed(sorter, run, self.hold(Account(run)), self.hold(Account(run)))
 
 
 class _Arguments(Sequence[Any]):

@@ -63,24 +63,24 @@ class RemoteFilterMaker:
 
     def make(self, run: Any) -> bytes:
         """Encode the filter for an execution (`ExecContext` or `Run`). An empty result means no filtering."""
-        made = _Terms(self._attnum_of, run)
-        made.add_conjunction(self._conditions)
-        if len(made.terms) > WEIGHT_MAX or not (made.terms or self._owner):
+        builder = _Terms(self._attnum_of, run)
+        builder.add_conjunction(self._conditions)
+        if len(builder.terms) > WEIGHT_MAX or not (builder.terms or self._owner):
             return b""
         layouts = self._table.layouts
         missing = missing_values(self._table)
-        late = [column for column in layouts[-1] if column[0] in missing]
+        added_columns = [column for column in layouts[-1] if column[0] in missing]
         position = stored_positions(self._table)
         try:
             data = terms.encode(
                 RemoteFilter(
                     layouts,
-                    late,
-                    _as_row(late, [missing[attnum] for attnum, _ in late]),
-                    [position[attnum] for attnum in made.attnums],
-                    made.types,
-                    _as_row(list(enumerate(made.types)), made.values),
-                    made.terms,
+                    added_columns,
+                    _as_row(added_columns, [missing[attnum] for attnum, _ in added_columns]),
+                    [position[attnum] for attnum in builder.attnums],
+                    builder.types,
+                    _as_row(list(enumerate(builder.types)), builder.values),
+                    builder.terms,
                     self._owner,
                 )
             )
@@ -155,7 +155,7 @@ class _Terms:
             raise _UnfitError from error
 
     def _value(self, value: Any, oid: int) -> TermIndex:
-        if not _is_stored(oid):
+        if not _has_storage_encoding(oid):
             raise _UnfitError
         self.types.append(oid)
         self.values.append(value)
@@ -229,8 +229,8 @@ class _Terms:
             return self._value(value, array.type)
         _check_count(value.elements)
         element_type = element_type_of(array.type)
-        places = [self._value(element, element_type) for element in value.elements]
-        return self._add(terms.Items(places, array.type))
+        indexes = [self._value(element, element_type) for element in value.elements]
+        return self._add(terms.Items(indexes, array.type))
 
     def _items(self, expression: tree.ArrayExpr, depth: int) -> Term:
         if expression.nested:
@@ -268,7 +268,7 @@ def _check_count(elements: Sequence[Any]) -> None:
 
 
 @cache
-def _is_stored(oid: int) -> bool:
+def _has_storage_encoding(oid: int) -> bool:
     """Whether values of the type have a storage encoding, which is needed to send them."""
     if fixed(oid) is not None:
         return True

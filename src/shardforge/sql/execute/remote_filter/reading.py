@@ -27,13 +27,13 @@ from shardforge.sql.pgdata import proc_by_oid
 from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
 
-REMOTE_FILTERS_KEPT: Final = 64
+FILTER_CACHE_SIZE: Final = 64
 """The size of the cache of compiled filters. A scan sends the same filter with its request for each page."""
 
 Passes = Callable[[bytes, bytes], bool]
 
 
-@lru_cache(maxsize=REMOTE_FILTERS_KEPT)
+@lru_cache(maxsize=FILTER_CACHE_SIZE)
 def read_remote_filter(data: bytes) -> Passes:
     """Return a predicate over (key, stored value). It accepts a row on which the condition raises an error.
 
@@ -100,11 +100,11 @@ class _Conditions:
     def last(self) -> Expression:
         """Return the expression of the last term. Raises NetworkError if a term is invalid."""
         for term in self._given:
-            places = _places(term)
-            if not all(0 <= place < len(self._made) for place in places):
+            operands = _places(term)
+            if not all(0 <= index < len(self._made) for index in operands):
                 raise NetworkError("a term of a remote filter has an operand that does not precede it")
-            depth = 1 + max((self._depths[place] for place in places), default=0)
-            weight = 1 + sum(self._weights[place] for place in places)
+            depth = 1 + max((self._depths[index] for index in operands), default=0)
+            weight = 1 + sum(self._weights[index] for index in operands)
             if depth > DEPTH_MAX or weight > WEIGHT_MAX:
                 raise NetworkError("a remote filter is too deep or too large")
             self._made.append(self._expression(term))
@@ -113,10 +113,10 @@ class _Conditions:
         return self._made[-1]
 
     def _all(self, places: Sequence[TermIndex]) -> tuple[Expression, ...]:
-        return tuple([self._made[place] for place in places])
+        return tuple([self._made[index] for index in places])
 
     def _expression(self, term: Term) -> Expression:
-        made = self._made
+        built = self._made
         match term:
             case terms.Value(number=number):
                 return _at(self._constants, number)
@@ -125,21 +125,21 @@ class _Conditions:
             case terms.Call(proc=proc, args=args, oid=oid):
                 return _call(proc, self._all(args), oid)
             case terms.Relabel(arg=arg, oid=oid):
-                return tree.Relabel(made[arg], oid)
+                return tree.Relabel(built[arg], oid)
             case terms.Key(arg=arg, order=order):
-                return tree.CollationKey(made[arg], order, key_type(made[arg].type))
+                return tree.CollationKey(built[arg], order, key_type(built[arg].type))
             case terms.Logic(op=op, args=args):
                 if op not in ("and", "or", "not") or not args or (op == "not" and len(args) != 1):
                     raise NetworkError("a remote filter has an invalid Boolean operation")
                 return tree.BoolOp(op, self._all(args))
             case terms.IsNull(arg=arg, negated=negated):
-                return tree.NullTest(made[arg], negated)
+                return tree.NullTest(built[arg], negated)
             case terms.IsTruth(arg=arg, test=test, negated=negated):
-                return tree.BooleanTest(made[arg], test, negated)
+                return tree.BooleanTest(built[arg], test, negated)
             case terms.Distinct(proc=proc, left=left, right=right, negated=negated):
-                return tree.DistinctTest(_allowed(proc), made[left], made[right], negated)
+                return tree.DistinctTest(_allowed(proc), built[left], built[right], negated)
             case terms.AnyOf(proc=proc, left=left, array=array, use_or=use_or):
-                return tree.ScalarArrayOp(_allowed(proc), made[left], made[array], use_or)
+                return tree.ScalarArrayOp(_allowed(proc), built[left], built[array], use_or)
             case terms.Items(elements=elements, oid=oid):
                 return tree.ArrayExpr(self._all(elements), oid)
             case terms.Coalesce(args=args, oid=oid):

@@ -60,10 +60,10 @@ class Allowance:
         self._draw(0)
 
     def _draw(self, size: int) -> None:
-        more, self._drawn = size - self._drawn, size
-        if more:
-            self.budget.statements += more
-        if more < 0:
+        delta, self._drawn = size - self._drawn, size
+        if delta:
+            self.budget.statements += delta
+        if delta < 0:
             self.budget.given_back.send()
 
     def insist(self) -> None:
@@ -81,10 +81,10 @@ class Allowance:
 
     async def _wait_for_others(self) -> None:
         budget, loop = self.budget, asyncio.get_running_loop()
-        end = loop.time() + WAIT_SECONDS
+        deadline = loop.time() + WAIT_SECONDS
         with budget.awaited():
             while budget.room < 0 and (budget.statements > self._drawn or budget.arriving):
-                if not await budget.given_back.wait(end - loop.time()):
+                if not await budget.given_back.wait(deadline - loop.time()):
                     return
 
 

@@ -30,7 +30,7 @@ class HeldRows(Spool):
     def __init__(self, open_account: Callable[[], Account]) -> None:
         super().__init__(None)
         self.open_account = open_account
-        self._lent = 0
+        self._open_views = 0
         """The number of `HeldRowsView` views that can still be read."""
         self._closed = False
         self._freed = False
@@ -89,14 +89,14 @@ class HeldRows(Spool):
 
     def lend(self, readers: int) -> None:
         """Add `readers` (1 or -1) to the number of open views. The rows outlive `close` until it drops to zero."""
-        self._lent += readers
-        if self._closed and not self._lent:
+        self._open_views += readers
+        if self._closed and not self._open_views:
             self._free()
 
     def close(self) -> None:
         """Release the memory and the file once no `HeldRowsView` needs them. The length stays valid."""
         self._closed = True
-        if not self._lent:
+        if not self._open_views:
             self._free()
 
     def _free(self) -> None:
@@ -165,13 +165,13 @@ def mapped(change: Callable[[Any], Any], rows: Sequence[Any]) -> Sequence[Any]:
     """Apply `change` to each row, and release the original rows."""
     if type(rows) is not HeldRows:
         return list(map(change, each(rows)))
-    made = HeldRows(rows.open_account)
+    result = HeldRows(rows.open_account)
     try:
         for batch in batches_of(rows):
-            made.extend(map(change, each(batch)))
+            result.extend(map(change, each(batch)))
     except BaseException:
-        made.close()
+        result.close()
         raise
     finally:
         rows.close()
-    return made.completed()
+    return result.completed()

@@ -67,12 +67,12 @@ class MergeSort:
         if self._runs:
             self.spill()
             account.release()
-            account.keep_bytes(min(len(self._runs), self._runs_at_once()) * max(self._block_bytes(), self._row_bytes))
+            account.keep_bytes(min(len(self._runs), self._fan_in()) * max(self._block_bytes(), self._row_bytes))
 
     def _block_bytes(self) -> int:
         return min(self._room // RUNS_MAX, BLOCK_BYTES)
 
-    def _runs_at_once(self) -> int:
+    def _fan_in(self) -> int:
         return max(min(self._room // max(self._block_bytes(), self._row_bytes), RUNS_MAX), 2)
 
     def spill(self) -> None:
@@ -98,7 +98,7 @@ class MergeSort:
                 yield rows[start : start + BATCH_ROWS]
             return
         self.spill()
-        most = self._runs_at_once()
+        most = self._fan_in()
         while len(self._runs) > most:
             self._runs = [self._merged(self._runs[start : start + most]) for start in range(0, len(self._runs), most)]
         yield from self._merge(self._runs)
@@ -122,34 +122,34 @@ class MergeSort:
         ends = [key(block[-1]) for block in blocks]
         while blocks:
             first = min(range(len(ends)), key=ends.__getitem__)
-            end, due = ends[first], []
+            end, output = ends[first], []
             for number, block in enumerate(blocks):
                 if number == first:
-                    due += block
+                    output += block
                     continue
-                is_behind = end < heads[number] if number < first else not heads[number] < end
-                if is_behind:
+                starts_after_end = end < heads[number] if number < first else not heads[number] < end
+                if starts_after_end:
                     continue
                 # Rows equal to `end` are taken from earlier runs, but not from later ones: for stability, those must
                 # wait for any equal rows in the next block of run `first`.
                 cut = (bisect_right if number < first else bisect_left)(block, end, key=key)
-                due += block[:cut]
+                output += block[:cut]
                 del block[:cut]
                 heads[number] = key(block[0])
-            self._sort(due)
+            self._sort(output)
             yield_point()
-            yield due
-            following = next(sources[first], None)
-            if following is None:
+            yield output
+            next_block = next(sources[first], None)
+            if next_block is None:
                 del sources[first], blocks[first], heads[first], ends[first]
             else:
-                blocks[first], heads[first], ends[first] = following, key(following[0]), key(following[-1])
+                blocks[first], heads[first], ends[first] = next_block, key(next_block[0]), key(next_block[-1])
 
 
 def _blocks_of(run: RowFile) -> Iterator[list[Any]]:
     """Yield one block at a time. The file's own iterator reads ahead, which would add up over many runs."""
-    number, left = 0, run.count
-    while left:
+    number, remaining = 0, run.count
+    while remaining:
         rows = run.block(number)
-        number, left = number + 1, left - len(rows)
+        number, remaining = number + 1, remaining - len(rows)
         yield rows

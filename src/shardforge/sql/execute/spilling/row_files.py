@@ -59,9 +59,9 @@ class RowFile:
 
     def _write(self, rows: list[Any], blocks: int) -> None:
         """Write rows as the given number of blocks. A block that is too large because of wide rows is split again."""
-        room = -(-len(rows) // blocks)
-        for start in range(0, len(rows), room):
-            block = rows[start : start + room]
+        rows_per_block = -(-len(rows) // blocks)
+        for start in range(0, len(rows), rows_per_block):
+            block = rows[start : start + rows_per_block]
             data = pickle.dumps(block, pickle.HIGHEST_PROTOCOL)
             if len(data) > 2 * self._block_bytes and len(block) > 1:
                 self._write(block, len(data) // self._block_bytes)
@@ -95,8 +95,8 @@ class RowFile:
         return rows
 
     def __iter__(self) -> Iterator[list[Any]]:
-        together, start = max(READ_BYTES // self._block_bytes, 1), 0
-        while pieces := self._pieces[start : start + together]:
+        blocks_per_read, start = max(READ_BYTES // self._block_bytes, 1), 0
+        while pieces := self._pieces[start : start + blocks_per_read]:
             while len(pieces) > 1 and sum(piece.size for piece in pieces) > 2 * READ_BYTES:
                 del pieces[len(pieces) // 2 :]
             for data in self._file.read(pieces):
@@ -121,10 +121,10 @@ class HashPartitions:
         """Add rows, each with its key."""
         level = self.level
         for start in range(0, len(rows), BLOCK_ROWS):
-            divided: dict[int, list[Any]] = {}
+            by_partition: dict[int, list[Any]] = {}
             for key, row in zip(keys[start : start + BLOCK_ROWS], rows[start : start + BLOCK_ROWS], strict=True):
-                divided.setdefault(hash((level, key)) % PARTS, []).append(row)
-            for number, found in divided.items():
+                by_partition.setdefault(hash((level, key)) % PARTS, []).append(row)
+            for number, found in by_partition.items():
                 self._parts[number].add(found)
             yield_point()
 

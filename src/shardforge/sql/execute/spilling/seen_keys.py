@@ -41,7 +41,7 @@ class _KeyFile:
     def __init__(self, file: SpillFile) -> None:
         self.file = file
         self.count = 0
-        self._firsts = array("q")
+        self._first_hashes = array("q")
         """The first hash of each block."""
         self._offsets = array("q", [0])
 
@@ -60,7 +60,7 @@ class _KeyFile:
 
     def _write(self, block: list[Key]) -> None:
         piece = self.file.write(pickle.dumps(block, pickle.HIGHEST_PROTOCOL))
-        self._firsts.append(hash(block[0]))
+        self._first_hashes.append(hash(block[0]))
         self._offsets.append(piece.offset + piece.size)
         self.count += len(block)
         yield_point()
@@ -68,18 +68,18 @@ class _KeyFile:
     def _blocks(self, numbers: Sequence[int]) -> Iterator[list[Key]]:
         offsets = self._offsets
         for start in range(0, len(numbers), BLOCKS_READ):
-            some = numbers[start : start + BLOCKS_READ]
-            for data in self.file.read([Piece(offsets[at], offsets[at + 1] - offsets[at]) for at in some]):
+            batch = numbers[start : start + BLOCKS_READ]
+            for data in self.file.read([Piece(offsets[at], offsets[at + 1] - offsets[at]) for at in batch]):
                 yield pickle.loads(data)
                 yield_point()
 
     def __iter__(self) -> Iterator[Key]:
-        for block in self._blocks(range(len(self._firsts))):
+        for block in self._blocks(range(len(self._first_hashes))):
             yield from block
 
     def among(self, keys: set[Key]) -> set[Key]:
         """Return those of the keys that the file contains."""
-        numbers = {bisect_right(self._firsts, hash(key)) - 1 for key in each(keys)} - {-1}
+        numbers = {bisect_right(self._first_hashes, hash(key)) - 1 for key in each(keys)} - {-1}
         return {key for block in self._blocks(sorted(numbers)) for key in block if key in keys}
 
 
@@ -98,12 +98,12 @@ class SeenKeys:
 
     def fresh[T](self, keys: Sequence[Key], rows: Sequence[T]) -> list[T]:
         """Return the rows whose keys are new, and add those keys to the set."""
-        newest, new_keys = self._newest, self._uncounted
+        in_memory, new_keys = self._newest, self._uncounted
         stored = self._stored(keys) if self._files else ()
         found = []
         for key, row in zip(keys, rows, strict=True):
-            if key not in newest and key not in stored:
-                newest[key] = None
+            if key not in in_memory and key not in stored:
+                in_memory[key] = None
                 new_keys.append(key)
                 found.append(row)
         self._count()
@@ -131,23 +131,23 @@ class SeenKeys:
 
     def _stored(self, keys: Sequence[Key]) -> set[Key]:
         """Return those of the keys that are in files."""
-        bits, newest = self._filter, self._newest
-        doubtful: set[Key] = set()
+        bits, in_memory = self._filter, self._newest
+        candidates: set[Key] = set()
         for key in each(keys):
-            place, mask = self._bits_of(key)
-            if bits[place] & mask == mask and key not in newest:
-                doubtful.add(key)
+            byte_index, mask = self._bits_of(key)
+            if bits[byte_index] & mask == mask and key not in in_memory:
+                candidates.add(key)
         stored: set[Key] = set()
         for file in self._files:
-            if doubtful:
-                stored |= file.among(doubtful)
-                doubtful -= stored
+            if candidates:
+                stored |= file.among(candidates)
+                candidates -= stored
         return stored
 
     def _bits_of(self, key: Key) -> tuple[int, int]:
         """Return the index of the key's byte in the Bloom filter, and its bit mask."""
-        rest, place = divmod(hash(key), len(self._filter))
-        return place, 1 << (rest & 7) | 1 << (rest >> 3 & 7) | 1 << (rest >> 6 & 7)
+        rest, byte_index = divmod(hash(key), len(self._filter))
+        return byte_index, 1 << (rest & 7) | 1 << (rest >> 3 & 7) | 1 << (rest >> 6 & 7)
 
     def _spill(self) -> None:
         """Merge the in-memory keys and the small files into one new file."""
@@ -155,17 +155,17 @@ class SeenKeys:
             self._filter = bytearray(min(self._allowance.limit // 16 + 1, FILTER_BYTES_MAX))
             self._filter_account.keep_bytes(len(self._filter))
         for key in each(self._newest):
-            place, mask = self._bits_of(key)
-            self._filter[place] |= mask
+            byte_index, mask = self._bits_of(key)
+            self._filter[byte_index] |= mask
         files, count = self._files, len(self._newest)
-        kept = len(files)
-        while kept and files[kept - 1].count <= 2 * count:
-            kept -= 1
-            count += files[kept].count
-        small = files[kept:]
+        first_merged = len(files)
+        while first_merged and files[first_merged - 1].count <= 2 * count:
+            first_merged -= 1
+            count += files[first_merged].count
+        small = files[first_merged:]
         files.append(_KeyFile(self._allowance.spill.file()))
         files[-1].fill(merge(in_order(self._newest, hash), *small, key=hash))
-        del files[kept:-1]
+        del files[first_merged:-1]
         for file in small:
             file.file.close()
         self._newest = {}

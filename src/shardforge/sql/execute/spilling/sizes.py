@@ -23,7 +23,7 @@ SHORT: Final = 64
 """A string up to this length is assumed to use one byte per character, which saves calling `getsizeof`."""
 SAMPLE: Final = 256
 """The approximate number of items sampled from a longer array or object."""
-VALUES_A_TURN: Final = 4096
+VALUES_PER_YIELD: Final = 4096
 
 
 def size_of_rows(rows: Sequence[Any]) -> int:
@@ -32,7 +32,7 @@ def size_of_rows(rows: Sequence[Any]) -> int:
     for row in rows:
         size += POINTER_BYTES + size_of(row)
         values += len(row) if isinstance(row, tuple) else 1
-        if values > VALUES_A_TURN:
+        if values > VALUES_PER_YIELD:
             values = 0
             yield_point()
     return size
@@ -68,26 +68,26 @@ def _size_of_scalar(value: Any) -> int:
 
 def _size_of_nested(outermost: Any) -> int:
     """Measure a nested value iteratively, because documents can be nested deeper than the recursion limit."""
-    size = looked = 0
-    left: list[tuple[Any, int]] = [(outermost, 1)]  # (value, number of values that this sample represents)
-    while left:
-        value, weight = left.pop()
-        own, inside, step = _opened(value)
-        size += weight * own
-        for item in inside:
+    size = visited = 0
+    stack: list[tuple[Any, int]] = [(outermost, 1)]  # (value, number of values that this sample represents)
+    while stack:
+        value, weight = stack.pop()
+        own_size, children, step = _size_and_sample(value)
+        size += weight * own_size
+        for item in children:
             found = _size_of_scalar(item)
             if found < 0:
-                left.append((item, weight * step))
+                stack.append((item, weight * step))
             else:
                 size += weight * step * found
-        looked += len(inside)
-        if looked > VALUES_A_TURN:
-            looked = 0
+        visited += len(children)
+        if visited > VALUES_PER_YIELD:
+            visited = 0
             yield_point()
     return size
 
 
-def _opened(value: Any) -> tuple[int, list[Any], int]:
+def _size_and_sample(value: Any) -> tuple[int, list[Any], int]:
     """Return a value's own size, a sample of the values inside it, and how many values each sample represents."""
     if isinstance(value, Jsonb):
         return 2 * HEADER_BYTES, value.forms(), 1

@@ -86,9 +86,9 @@ class Spool(Sequence[Any]):
 
     def extend(self, items: Iterable[Any]) -> None:
         """Append any number of items, accounting for them every `ROWS` items. Raises the same errors as `add`."""
-        left = iter(items)
-        while some := list(islice(left, ROWS)):
-            self._last += some
+        remaining = iter(items)
+        while chunk := list(islice(remaining, ROWS)):
+            self._last += chunk
             if len(self._last) >= ROWS:
                 self.add([])
                 yield_point()
@@ -110,13 +110,13 @@ class Spool(Sequence[Any]):
         self._drop_batches(0)
         return file
 
-    def _drop_batches(self, kept: int) -> None:
-        """Keep only the first `kept` batches. The others are freed incrementally."""
-        if kept < len(self._batches):
-            gone = self._batches[kept:]
-            free_later(gone, weight=(self._count - self._starts[kept]) // len(gone))
-            self._batches = self._batches[:kept]  # a new list, because a reader may be iterating over the old one
-            del self._starts[kept:], self._sizes[kept:]
+    def _drop_batches(self, keep_count: int) -> None:
+        """Keep only the first `keep_count` batches. The others are freed incrementally."""
+        if keep_count < len(self._batches):
+            dropped = self._batches[keep_count:]
+            free_later(dropped, weight=(self._count - self._starts[keep_count]) // len(dropped))
+            self._batches = self._batches[:keep_count]  # a new list, because a reader may be iterating over the old one
+            del self._starts[keep_count:], self._sizes[keep_count:]
 
     def truncate(self, length: int) -> None:
         """Keep only the first `length` items. The others stay charged to the account until the spool spills."""
@@ -151,11 +151,11 @@ class Spool(Sequence[Any]):
             first, items = self._block_at(numbers[0])
             at = numbers[0] - first
             if numbers.step > 0:
-                some = items[at : at + len(numbers)]
+                chunk = items[at : at + len(numbers)]
             else:
-                some = items[max(at + 1 - len(numbers), 0) : at + 1][::-1]
-            yield some
-            if numbers := numbers[len(some) :]:
+                chunk = items[max(at + 1 - len(numbers), 0) : at + 1][::-1]
+            yield chunk
+            if numbers := numbers[len(chunk) :]:
                 yield_point()
 
     def for_random_access(self) -> Sequence[Any]:
@@ -181,8 +181,8 @@ class Spool(Sequence[Any]):
         if number >= self._count:
             return self._count, self._last
         if self._file is None or number >= self._file.count:
-            place = bisect_right(self._starts, number) - 1
-            return self._starts[place], self._batches[place]
+            index = bisect_right(self._starts, number) - 1
+            return self._starts[index], self._batches[index]
         block, first = self._file.locate(number)
         if block not in self._blocks:
             if len(self._blocks) >= self._blocks_max:

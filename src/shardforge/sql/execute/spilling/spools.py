@@ -54,10 +54,10 @@ class Spools:
             assert isinstance(items, Spool), "it comes from here"
             items.extend(more)
             return items
-        left = iter(more)
+        remaining = iter(more)
         while len(items) <= FEW_ITEMS:
             full = len(items) + ROWS
-            items.extend(islice(left, ROWS))
+            items.extend(islice(remaining, ROWS))
             if len(items) < full and len(items) <= FEW_ITEMS:
                 return items
             yield_point()
@@ -68,20 +68,20 @@ class Spools:
         finalize(spool, account.abandon)  # a dropped list releases its memory before the statement ends
         self._note(spool)
         spool.extend(items)
-        spool.extend(left)
+        spool.extend(remaining)
         return spool
 
     def groups[T](self, items: Sequence[T], most: int) -> Iterable[Sequence[T]]:
         """Split the items into groups that fit in memory, each with up to about `most` items."""
         return [items] if len(items) <= FEW_ITEMS else self._groups(items, most)
 
-    def _groups[T](self, items: Sequence[T], most: int) -> Iterator[Sequence[T]]:
+    def _groups[T](self, items: Sequence[T], max_items: int) -> Iterator[Sequence[T]]:
         account = Account(self._for_lookups())
         group: list[T] = Pile()
         for start in range(0, len(items), FEW_ITEMS):
-            some = items[start : start + FEW_ITEMS]
-            group.extend(some)
-            if not account.keep(some) or len(group) >= most or start + FEW_ITEMS >= len(items):
+            chunk = items[start : start + FEW_ITEMS]
+            group.extend(chunk)
+            if not account.keep(chunk) or len(group) >= max_items or start + FEW_ITEMS >= len(items):
                 yield group
                 group = Pile()
                 account.release()
@@ -101,18 +101,18 @@ class Spools:
     def _for_lookups(self) -> Allowance:
         return Allowance(self._limit // LOOKUP_PART, self._budget, self._spill)
 
-    def _note(self, made: object) -> None:
+    def _note(self, resource: object) -> None:
         if self._open is None:
             self._open = WeakSet()
-        self._open.add(made)
+        self._open.add(resource)
 
     def close(self) -> None:
         """Close everything now. Otherwise an error's traceback would keep the files open until garbage collection."""
         for account in self._accounts:
             account.close()
         if self._open is not None:
-            for made in list(self._open):
-                made.close()
+            for resource in list(self._open):
+                resource.close()
 
 
 class KeySet:

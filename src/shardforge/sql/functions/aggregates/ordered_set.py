@@ -33,8 +33,8 @@ def ordered_set(name: str, arg_types: tuple[int, ...], order: Order = "") -> Ord
     if name == "percentile_disc":
         return _percentile(None, arg_types[0])
     if name == "percentile_cont":
-        between = {oids.FLOAT8: _between_floats, oids.INTERVAL: _between_intervals}.get(arg_types[1])
-        return None if between is None else _percentile(between, arg_types[0])
+        interpolate = {oids.FLOAT8: _between_floats, oids.INTERVAL: _between_intervals}.get(arg_types[1])
+        return None if interpolate is None else _percentile(interpolate, arg_types[0])
     return None
 
 
@@ -44,9 +44,9 @@ def _checked(fraction: float) -> float:
     return fraction
 
 
-def _values_at(values: Iterator[Any], places: Iterable[float]) -> Mapping[int, Any]:
+def _values_at(values: Iterator[Any], positions: Iterable[float]) -> Mapping[int, Any]:
     """Return the values at these positions. A fractional position selects the values on both sides."""
-    wanted = {rounded(place) for place in places for rounded in (math.floor, math.ceil)}
+    wanted = {rounded(position) for position in positions for rounded in (math.floor, math.ceil)}
     numbered = zip(range(max(wanted, default=-1) + 1), values, strict=False)
     return {at: value for at, value in numbered if at in wanted}
 
@@ -59,31 +59,31 @@ def _between_intervals(low: Any, high: Any, proportion: float) -> Any:
     return interval_pl(low, interval_mul(interval_mi(high, low), proportion))
 
 
-def _percentile(between: Between | None, direct_type: int) -> OrderedSet:
-    """Build percentile_cont, which interpolates with `between`, or percentile_disc if `between` is None."""
+def _percentile(interpolate: Between | None, direct_type: int) -> OrderedSet:
+    """Build percentile_cont, which interpolates with `interpolate`, or percentile_disc if `interpolate` is None."""
 
     def place_of(fraction: float, count: int) -> float:
         _checked(fraction)
-        return max(math.ceil(fraction * count), 1) - 1 if between is None else fraction * (count - 1)
+        return max(math.ceil(fraction * count), 1) - 1 if interpolate is None else fraction * (count - 1)
 
-    def picked(known: Mapping[int, Any], place: float) -> Any:
-        first, second = math.floor(place), math.ceil(place)
-        if between is None or first == second:
-            return known[first]
-        return between(known[first], known[second], place - first)
+    def picked(by_position: Mapping[int, Any], position: float) -> Any:
+        first, second = math.floor(position), math.ceil(position)
+        if interpolate is None or first == second:
+            return by_position[first]
+        return interpolate(by_position[first], by_position[second], position - first)
 
     def one(values: Iterator[Any], count: int, fraction: float | None) -> Any:
         if fraction is None:
             return None
-        place = place_of(fraction, count)
-        return picked(_values_at(values, [place]), place) if count else None
+        position = place_of(fraction, count)
+        return picked(_values_at(values, [position]), position) if count else None
 
     def many(values: Iterator[Any], count: int, fractions: Array | None) -> Any:
         if fractions is None or not count:
             return None
-        places = [None if fraction is None else place_of(fraction, count) for fraction in each(fractions.elements)]
-        known = _values_at(values, (place for place in each(places) if place is not None))
-        found = (None if place is None else picked(known, place) for place in each(places))
+        positions = [None if fraction is None else place_of(fraction, count) for fraction in each(fractions.elements)]
+        by_position = _values_at(values, (position for position in each(positions) if position is not None))
+        found = (None if position is None else picked(by_position, position) for position in each(positions))
         return Array(found, fractions.dims, fractions.lower)
 
     return many if is_array(direct_type) else one

@@ -82,7 +82,7 @@ def aggregate(name: str, arg_types: tuple[int, ...], result_type: int = 0) -> Ag
     return None if factory is None else factory(arg_types, result_type)
 
 
-def _same(state: Any) -> Any:
+def _identity(state: Any) -> Any:
     return state
 
 
@@ -97,9 +97,9 @@ def _nothing() -> None:
 def _count(arg_types: tuple[int, ...], result_type: int) -> AggregateImplementation:
     del result_type
     if not arg_types:
-        return AggregateImplementation(int, lambda state: state + 1, _same)
+        return AggregateImplementation(int, lambda state: state + 1, _identity)
     return AggregateImplementation(
-        int, lambda state, value: state + 1, _same, many=lambda state, values: state + len(values)
+        int, lambda state, value: state + 1, _identity, many=lambda state, values: state + len(values)
     )
 
 
@@ -149,7 +149,7 @@ def _folded(combine: Callable[[Any, Any], Any]) -> AggregateImplementation:
     def many(state: Any, values: Sequence[Any]) -> Any:
         return reduce(combine, values) if state is None else reduce(combine, values, state)
 
-    return AggregateImplementation(_nothing, step, _same, folds=True, many=many)
+    return AggregateImplementation(_nothing, step, _identity, folds=True, many=many)
 
 
 @implements_aggregate("avg")
@@ -410,16 +410,16 @@ implements_aggregate("stddev_pop")(_variance(sample=False, root=True))
 
 
 def _regression(rows_min: int, value: Callable[[Regression], float | None]) -> AggregateFactory:
-    made = AggregateImplementation(
+    implementation = AggregateImplementation(
         Regression,
         Regression.step,
         lambda state: value(state) if state.count >= rows_min else None,
     )
-    return lambda arg_types, result_type: made
+    return lambda arg_types, result_type: implementation
 
 
 for _name, (_rows_min, _value) in REGRESSIONS.items():
     implements_aggregate(_name)(_regression(_rows_min, _value))
 implements_aggregate("regr_count")(
-    lambda arg_types, result_type: AggregateImplementation(int, lambda state, y, x: state + 1, _same)
+    lambda arg_types, result_type: AggregateImplementation(int, lambda state, y, x: state + 1, _identity)
 )

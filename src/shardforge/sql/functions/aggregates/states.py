@@ -29,13 +29,13 @@ def _elements(state: Array, size: int) -> Sequence[Any]:
 
 
 def _read[S: (Moments, Regression)](kind: type[S], state: Array) -> S:
-    made = kind()
+    result = kind()
     for field, value in zip(_FIELDS[kind], _elements(state, len(_FIELDS[kind])), strict=True):
-        setattr(made, field, value)
-    squares = (getattr(made, field) for field in _FIELDS[kind] if field in ("squares", "xx", "yy"))
-    if not (made.count == 0 or made.count >= 1) or any(value < 0 for value in squares):
+        setattr(result, field, value)
+    squares = (getattr(result, field) for field in _FIELDS[kind] if field in ("squares", "xx", "yy"))
+    if not (result.count == 0 or result.count >= 1) or any(value < 0 for value in squares):
         raise QueryError("invalid aggregate state: no input values can produce it", "22023")
-    return made
+    return result
 
 
 def _written(state: Moments | Regression) -> Array:
@@ -58,14 +58,14 @@ def integer_sum(total: int | None, value: int | None) -> int | None:
     return total if value is None else _bigint((total or 0) + value)
 
 
-def _counted(state: Array, count: int, total: int) -> Array:
+def _add_to_state(state: Array, count: int, total: int) -> Array:
     before = _elements(state, 2)
     return Array((_bigint(before[0] + count), _bigint(before[1] + total)))
 
 
-implements("int2_avg_accum", "int4_avg_accum")(lambda state, value: _counted(state, 1, value))
-implements("int2_avg_accum_inv", "int4_avg_accum_inv")(lambda state, value: _counted(state, -1, -value))
-implements("int4_avg_combine")(lambda state, other: _counted(state, *_elements(other, 2)))
+implements("int2_avg_accum", "int4_avg_accum")(lambda state, value: _add_to_state(state, 1, value))
+implements("int2_avg_accum_inv", "int4_avg_accum_inv")(lambda state, value: _add_to_state(state, -1, -value))
+implements("int4_avg_combine")(lambda state, other: _add_to_state(state, *_elements(other, 2)))
 
 
 @implements("int8_avg")
@@ -105,20 +105,20 @@ def _combined[S: (Moments, Regression)](
     kind: type[S], products: dict[str, tuple[str, str]], first: Array, second: Array
 ) -> Array:
     """Combine two states. `products` maps each deviation field to the two sums whose deviations it multiplies."""
-    a, b, made = _read(kind, first), _read(kind, second), kind()
+    a, b, result = _read(kind, first), _read(kind, second), kind()
     if not a.count or not b.count:
         return first if a.count else second
-    made.count = a.count + b.count
+    result.count = a.count + b.count
     for field in _FIELDS[kind][1:]:
         left, right = getattr(a, field), getattr(b, field)
         total = left + right
         if field in products:
             x, y = (getattr(a, name) / a.count - getattr(b, name) / b.count for name in products[field])
-            total += a.count * b.count * x * y / made.count
+            total += a.count * b.count * x * y / result.count
         if math.isinf(total) and not math.isinf(left) and not math.isinf(right):
             raise float_arithmetic.overflow()
-        setattr(made, field, total)
-    return _written(made)
+        setattr(result, field, total)
+    return _written(result)
 
 
 _PRODUCTS: Final = {"xx": ("sum_x", "sum_x"), "yy": ("sum_y", "sum_y"), "xy": ("sum_x", "sum_y")}

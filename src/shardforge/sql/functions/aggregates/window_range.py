@@ -18,7 +18,7 @@ from shardforge.sql.functions.datetime.arithmetic import (
     timestamptz_mi_interval,
     timestamptz_pl_interval,
 )
-from shardforge.sql.functions.datetime.compare import moment_of_date
+from shardforge.sql.functions.datetime.compare import comparable_date
 from shardforge.sql.functions.datetime.intervals import interval_mi, interval_pl
 from shardforge.sql.functions.numbers.numeric import numeric_add, numeric_sub
 from shardforge.sql.types import oids
@@ -45,7 +45,7 @@ def _plain(function: Callable[[Any, Any], Any]) -> Move:
     return lambda _context, value, offset: function(value, offset)
 
 
-def _same(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
@@ -57,8 +57,8 @@ def _timetz(time: TimeTz, micros: int) -> TimeTz:
     return TimeTz(time.micros + micros, time.zone)
 
 
-_INTEGERS = RangeKey(_same, _plain(operator.add), _plain(operator.sub), _same)
-_FLOATS = RangeKey(float_sort_key, _plain(operator.add), _plain(operator.sub), _same)
+_INTEGERS = RangeKey(_identity, _plain(operator.add), _plain(operator.sub), _identity)
+_FLOATS = RangeKey(float_sort_key, _plain(operator.add), _plain(operator.sub), _identity)
 # A time-of-day bound may lie outside the day: it does not wrap around, and the offset's days and months are ignored.
 _KEYS: dict[int, RangeKey] = {
     oids.INT2: _INTEGERS,
@@ -66,13 +66,13 @@ _KEYS: dict[int, RangeKey] = {
     oids.INT8: _INTEGERS,
     oids.FLOAT4: _FLOATS,
     oids.FLOAT8: _FLOATS,
-    oids.NUMERIC: RangeKey(numeric_sort_key, _plain(numeric_add), _plain(numeric_sub), _same),
-    oids.DATE: RangeKey(_same, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
-    oids.TIMESTAMP: RangeKey(_same, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
-    oids.TIMESTAMPTZ: RangeKey(_same, timestamptz_pl_interval, timestamptz_mi_interval, interval_total),
+    oids.NUMERIC: RangeKey(numeric_sort_key, _plain(numeric_add), _plain(numeric_sub), _identity),
+    oids.DATE: RangeKey(_identity, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
+    oids.TIMESTAMP: RangeKey(_identity, _plain(timestamp_pl_interval), _plain(timestamp_mi_interval), interval_total),
+    oids.TIMESTAMPTZ: RangeKey(_identity, timestamptz_pl_interval, timestamptz_mi_interval, interval_total),
     oids.INTERVAL: RangeKey(interval_total, _plain(interval_pl), _plain(interval_mi), interval_total),
     oids.TIME: RangeKey(
-        _same, lambda _context, time, by: time + by.micros, lambda _context, time, by: time - by.micros, _micros
+        _identity, lambda _context, time, by: time + by.micros, lambda _context, time, by: time - by.micros, _micros
     ),
     oids.TIMETZ: RangeKey(
         timetz_sort_key,
@@ -101,7 +101,7 @@ class RangeBounds:
 
         Only a date changes: it becomes its midnight.
         """
-        return moment_of_date(None, value) if self._is_date and value is not None else value
+        return comparable_date(None, value) if self._is_date and value is not None else value
 
     def key(self, value: Any) -> Any:
         """The key of a row's value."""

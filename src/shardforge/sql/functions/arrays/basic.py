@@ -14,7 +14,7 @@ from math import prod
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import in_a_row, repeated
+from shardforge.scheduler.chunks import concatenated, repeated
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.array import (
@@ -88,9 +88,9 @@ def slice_array(array: Array | None, bounds: Sequence[tuple[Bound, Bound]]) -> A
     return Array(map(array.elements.__getitem__, _offsets(ranges, array.dims)), dims)
 
 
-def _offset(where: Sequence[int], dims: Sequence[int]) -> int:
+def _offset(subscripts: Sequence[int], dims: Sequence[int]) -> int:
     position = 0
-    for index, size in zip(where, dims, strict=True):
+    for index, size in zip(subscripts, dims, strict=True):
         position = position * size + index
     return position
 
@@ -108,14 +108,14 @@ def assign_element(array: Array | None, indices: Sequence[int | None], value: An
     """Return the array after array[i]... = value. A one-dimensional array is extended with NULLs if needed."""
     if any(index is None for index in indices):
         raise QueryError("array subscript in assignment must not be null", "22004")
-    where = [index for index in indices if index is not None]
+    subscripts = [index for index in indices if index is not None]
     if array is None or not array.dims:
-        return Array((value,), (1,) * len(where), tuple(where))
-    if len(where) != len(array.dims):
+        return Array((value,), (1,) * len(subscripts), tuple(subscripts))
+    if len(subscripts) != len(array.dims):
         raise subscript_error("wrong number of array subscripts")
-    if len(where) == 1:
-        return _with_run(array, where[0], (value,))
-    local = [index - lower for index, lower in zip(where, array.lower, strict=True)]
+    if len(subscripts) == 1:
+        return _with_run(array, subscripts[0], (value,))
+    local = [index - lower for index, lower in zip(subscripts, array.lower, strict=True)]
     if any(not 0 <= i < size for i, size in zip(local, array.dims, strict=True)):
         raise subscript_error("array subscript out of range")
     return Array(_overwritten(array.elements, _offset(local, array.dims), (value,)), array.dims, array.lower)
@@ -123,7 +123,7 @@ def assign_element(array: Array | None, indices: Sequence[int | None], value: An
 
 def _overwritten(elements: Sequence[Any], start: int, run: Sequence[Any]) -> Sequence[Any]:
     """Overwrite the elements from `start` with `run`, which may extend beyond either end."""
-    return in_a_row(elements[: max(start, 0)], run, elements[max(start + len(run), 0) :])
+    return concatenated(elements[: max(start, 0)], run, elements[max(start + len(run), 0) :])
 
 
 def _with_run(array: Array, low: int, run: Sequence[Any]) -> Array:
@@ -132,9 +132,9 @@ def _with_run(array: Array, low: int, run: Sequence[Any]) -> Array:
     start, stop = min(low, lower), max(low + len(run), lower + size)
     check_size((stop - start,))
     if low > lower + size:
-        run, low = in_a_row(repeated(None, low - lower - size), run), lower + size
+        run, low = concatenated(repeated(None, low - lower - size), run), lower + size
     elif low + len(run) < lower:
-        run = in_a_row(run, repeated(None, lower - low - len(run)))
+        run = concatenated(run, repeated(None, lower - low - len(run)))
     return Array(_overwritten(array.elements, low - lower, run), (stop - start,), (start,))
 
 
@@ -251,7 +251,7 @@ def array_append(array: Array | None, value: Any) -> Array:
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
-    return Array(in_a_row(array.elements, (value,)), (array.dims[0] + 1,), array.lower)
+    return Array(concatenated(array.elements, (value,)), (array.dims[0] + 1,), array.lower)
 
 
 @implements("array_prepend")
@@ -260,7 +260,7 @@ def array_prepend(value: Any, array: Array | None) -> Array:
     if array is None or not array.dims:
         return Array((value,))
     _one_dimensional(array)
-    return Array(in_a_row((value,), array.elements), (array.dims[0] + 1,), array.lower)
+    return Array(concatenated((value,), array.elements), (array.dims[0] + 1,), array.lower)
 
 
 @implements("array_cat")
@@ -298,7 +298,7 @@ def _concatenate(a: Array, b: Array) -> Array:
             )
         dims, lower = (outer.dims[0] + 1, *outer.dims[1:]), outer.lower
     check_size(dims)
-    return Array(in_a_row(a.elements, b.elements), dims, lower)
+    return Array(concatenated(a.elements, b.elements), dims, lower)
 
 
 @implements("array_fill")

@@ -47,8 +47,8 @@ def _order(key: Key, a: Array, b: Array) -> int:
         x_key, y_key = key(x), key(y)
         if x_key != y_key:
             return -1 if x_key < y_key else 1
-    rest = [(len(array.elements), len(array.dims), array.dims, array.lower) for array in (a, b)]
-    return three_way(*rest)
+    shapes = [(len(array.elements), len(array.dims), array.dims, array.lower) for array in (a, b)]
+    return three_way(*shapes)
 
 
 def _compared(compare: Callable[[int, int], Any]) -> Callable[..., Callable[[Array, Array], Any]]:
@@ -95,14 +95,14 @@ def _has_all(key: Key, array: Array, wanted: Array) -> bool:
         present = [key(item) for item in array.elements if item is not None]
         return all(map(present.__contains__, map(key, wanted.elements)))
     missing = key_set(_keys(key, wanted))
-    left = len(missing)
-    for found in _keys(key, array) if left else ():
+    remaining = len(missing)
+    for found in _keys(key, array) if remaining else ():
         if found in missing:
             del missing[found]
-            left -= 1
-            if not left:
+            remaining -= 1
+            if not remaining:
                 break
-    return not left
+    return not remaining
 
 
 @implements("arraycontains", typed=True)

@@ -101,7 +101,7 @@ def split_part(text: str, delimiter: str, number: int) -> str | None:
 def translate(text: str, old: str, new: str) -> str:
     """Replace each character of `old`, in either case, by the character at the same position in `new`."""
     table: dict[str, str] = {}
-    for place, char in enumerate(each(old)):
+    for position, char in enumerate(each(old)):
         for either in (lower(char), upper(char)):
-            table.setdefault(either, new[place : place + 1])
+            table.setdefault(either, new[position : position + 1])
     return sliced.changed(text, lambda piece: "".join([table.get(char, char) for char in piece]))

@@ -76,12 +76,12 @@ def extended_by_one(cube: Cube, x: float) -> Cube:
 @implements("cube_subset")
 def cube_subset(cube: Cube, places: Array) -> Cube:
     """The cube made of the given dimensions, in the given order."""
-    wanted = [int(place) for place in _items(places)]
-    if len(wanted) > DIMENSIONS_MAX:
+    dimensions = [int(index) for index in _items(places)]
+    if len(dimensions) > DIMENSIONS_MAX:
         raise _too_many("array is too long")
-    if any(not 0 < place <= len(cube[0]) for place in wanted):
+    if any(not 0 < index <= len(cube[0]) for index in dimensions):
         raise QueryError("Index out of bounds", "2202E")
-    return tuple([tuple([corner[place - 1] for place in wanted]) for corner in cube])
+    return tuple([tuple([corner[index - 1] for index in dimensions]) for corner in cube])
 
 
 @implements("cube_enlarge")
@@ -153,7 +153,7 @@ def _pairs(a: Cube, b: Cube) -> list[tuple[tuple[float, float], tuple[float, flo
 def cube_contains(outer: Cube, inner: Cube) -> bool:
     """Whether `outer` contains `inner`. Dimensions that only `outer` has are ignored."""
     common = min(len(outer[0]), len(inner[0]))
-    if any(corner[place] != 0 for corner in inner for place in range(common, len(inner[0]))):
+    if any(corner[index] != 0 for corner in inner for index in range(common, len(inner[0]))):
         return False
     return all(low <= a and b <= high for (low, high), (a, b) in _pairs(outer, inner)[:common])
 

@@ -27,15 +27,15 @@ implements("earth()")(lambda: RADIUS)
 
 def _place(cube: Cube) -> Cube:
     """Check that a cube is a point on the Earth's surface. Raises: 23514."""
-    broken = ""
+    violated = ""
     if len(cube[0]) > 3:
-        broken = "not_3d"
+        violated = "not_3d"
     elif len(cube) > 1:
-        broken = "not_point"
+        violated = "not_point"
     elif not abs(cube_distance(cube, _CENTER) / RADIUS - 1) < 10e-7:
-        broken = "on_surface"
-    if broken:
-        raise QueryError(f'value for domain earth violates check constraint "{broken}"', "23514", constraint=broken)
+        violated = "on_surface"
+    if violated:
+        raise QueryError(f'value for domain earth violates check constraint "{violated}"', "23514", constraint=violated)
     return cube
 
 
@@ -49,8 +49,8 @@ def ll_to_earth(latitude: float, longitude: float) -> Cube:
     return _place(((across * math.cos(east), across * math.sin(east), RADIUS * math.sin(north)),))
 
 
-def _coordinate(place: Cube, dimension: int) -> float:
-    return ranges(_place(place), 3)[dimension - 1][0]
+def _coordinate(location: Cube, dimension: int) -> float:
+    return ranges(_place(location), 3)[dimension - 1][0]
 
 
 @implements("latitude(cube)")
@@ -71,8 +71,8 @@ def along_surface(straight: float) -> float:
     """Convert a straight-line (secant) distance to a great-circle distance."""
     if straight < 0:
         return 0.0
-    share = straight / (2 * RADIUS)
-    return math.pi * RADIUS if share > 1 else 2 * RADIUS * math.asin(share)
+    ratio = straight / (2 * RADIUS)
+    return math.pi * RADIUS if ratio > 1 else 2 * RADIUS * math.asin(ratio)
 
 
 @implements("gc_to_sec(double precision)")
@@ -91,9 +91,9 @@ implements("earth_box(cube,double precision)")(lambda place, along: cube_enlarge
 def geo_distance(a: Point, b: Point) -> float:
     """Miles between two points of longitude and latitude."""
     (east_a, north_a), (east_b, north_b) = [(x / 360.0 * math.tau, y / 360.0 * math.tau) for x, y in (a, b)]
-    apart = abs(east_a - east_b)
-    if apart > math.pi:
-        apart = math.tau - apart
-    north, east = math.sin(abs(north_a - north_b) / 2), math.sin(apart / 2)
-    share = math.sqrt(north * north + math.cos(north_a) * math.cos(north_b) * east * east)
-    return 2 * _RADIUS_IN_MILES * math.asin(min(share, 1.0))
+    longitude_gap = abs(east_a - east_b)
+    if longitude_gap > math.pi:
+        longitude_gap = math.tau - longitude_gap
+    north, east = math.sin(abs(north_a - north_b) / 2), math.sin(longitude_gap / 2)
+    half_chord = math.sqrt(north * north + math.cos(north_a) * math.cos(north_b) * east * east)
+    return 2 * _RADIUS_IN_MILES * math.asin(min(half_chord, 1.0))

@@ -28,12 +28,12 @@ def levenshtein(source: str, target: str, insert: int = 1, delete: int = 1, chan
     if max(len(source), len(target)) > CHARACTERS_MAX:
         raise QueryError(f"levenshtein argument exceeds maximum length of {CHARACTERS_MAX} characters", "22023")
     row = [insert * count for count in range(len(target) + 1)]
-    for place, letter in enumerate(source, 1):
+    for source_index, letter in enumerate(source, 1):
         yield_point()
-        before, row[0] = row[0], delete * place
+        diagonal, row[0] = row[0], delete * source_index
         for at, other in enumerate(target, 1):
-            kept = before + (0 if letter == other else change)
-            before, row[at] = row[at], min(row[at] + delete, row[at - 1] + insert, kept)
+            substitution = diagonal + (0 if letter == other else change)
+            diagonal, row[at] = row[at], min(row[at] + delete, row[at - 1] + insert, substitution)
     return row[-1]
 
 

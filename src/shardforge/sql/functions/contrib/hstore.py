@@ -107,11 +107,11 @@ def populate_record(arg_types: tuple[int, ...], result_type: int) -> Callable[..
             raise QueryError("record type has not been registered", "42809")
         texts = _by_name(pairs)
         values = [None] * len(fields) if row is None else list(row)
-        for place, (name, kind, typmod) in enumerate(fields):
+        for position, (name, kind, typmod) in enumerate(fields):
             if name in texts:
                 text = texts[name]
                 value = None if text is None else input_function(kind, context.settings)(text)
-                values[place] = apply_typmod(kind, typmod, value, explicit=False)
+                values[position] = apply_typmod(kind, typmod, value, explicit=False)
         return Record(values, tuple(kind for _, kind, _ in fields), tuple(name for name, _, _ in fields))
 
     return populated

@@ -10,7 +10,7 @@ from itertools import chain, groupby
 from typing import Any
 
 from shardforge.errors import QueryError, abridged
-from shardforge.scheduler.chunks import frozen, in_a_row, in_order
+from shardforge.scheduler.chunks import concatenated, frozen, in_order
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.registry import implements
@@ -18,7 +18,7 @@ from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.values import Array
 
 
-def _has_nulls() -> QueryError:
+def _null_element_error() -> QueryError:
     return QueryError("array must not contain nulls", "22004")
 
 
@@ -26,14 +26,14 @@ def _members(array: Array) -> Collection[int]:
     """Return the set of elements. Raises: 22004 if any is NULL."""
     found = array.members(None)
     if None in found:
-        raise _has_nulls()
+        raise _null_element_error()
     return found
 
 
 def _items(array: Array) -> Sequence[int]:
     """Return the elements. Raises: 22004 if any is NULL."""
     if None in array.elements:
-        raise _has_nulls()
+        raise _null_element_error()
     return array.elements
 
 
@@ -43,11 +43,11 @@ def _sorted(numbers: Collection[int], *, descending: bool = False) -> Sequence[i
 
 def _among(one: Array, other: Array, *, wanted: bool = True) -> Iterator[int]:
     """Yield the elements of `one` that are in `other`, or that are not if `wanted` is False. Raises: 22004."""
-    theirs = _members(other)
-    return (number for number in _items(one) if (number in theirs) is wanted)
+    members = _members(other)
+    return (number for number in _items(one) if (number in members) is wanted)
 
 
-def _none(numbers: Iterator[int]) -> bool:
+def _is_empty(numbers: Iterator[int]) -> bool:
     return next(numbers, None) is None
 
 
@@ -55,9 +55,9 @@ def _as_set(numbers: Iterable[int]) -> Array:
     return Array(_sorted(key_set(numbers)))
 
 
-implements("_int_contains")(lambda one, other: _none(_among(other, one, wanted=False)))
-implements("_int_contained")(lambda one, other: _none(_among(one, other, wanted=False)))
-implements("_int_overlap")(lambda one, other: not _none(_among(one, other)))
+implements("_int_contains")(lambda one, other: _is_empty(_among(other, one, wanted=False)))
+implements("_int_contained")(lambda one, other: _is_empty(_among(one, other, wanted=False)))
+implements("_int_overlap")(lambda one, other: not _is_empty(_among(one, other)))
 implements("_int_same")(lambda one, other: _sorted(_items(one)) == _sorted(_items(other)))
 implements("_int_different")(lambda one, other: _sorted(_items(one)) != _sorted(_items(other)))
 implements("_int_union")(lambda one, other: _as_set(chain(_items(one), _items(other))))
@@ -66,8 +66,8 @@ implements("intset_subtract")(lambda one, other: _as_set(_among(one, other, want
 implements("intset_union_elem")(lambda array, number: _as_set(chain(_items(array), (number,))))
 implements("intset")(lambda number: Array((number,)))
 implements("icount")(len)
-implements("intarray_push_elem")(lambda array, number: Array(in_a_row(_items(array), (number,))))
-implements("intarray_push_array")(lambda one, other: Array(in_a_row(_items(one), _items(other))))
+implements("intarray_push_elem")(lambda array, number: Array(concatenated(_items(array), (number,))))
+implements("intarray_push_array")(lambda one, other: Array(concatenated(_items(one), _items(other))))
 
 
 @implements("sort", "sort_asc")

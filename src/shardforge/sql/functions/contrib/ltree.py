@@ -87,8 +87,8 @@ def index(path: str, part: str, offset: int = 0) -> int:
     """The position of a subpath, searched from an offset; -1 when it is absent."""
     labels, wanted = _labels(path), _labels(part)
     start = offset if offset >= 0 else max(len(labels) + offset, 0)
-    places = range(start, len(labels) - len(wanted) + 1) if wanted else ()
-    return next((at for at in places if labels[at : at + len(wanted)] == wanted), -1)
+    starts = range(start, len(labels) - len(wanted) + 1) if wanted else ()
+    return next((at for at in starts if labels[at : at + len(wanted)] == wanted), -1)
 
 
 @implements("lca")
@@ -96,14 +96,14 @@ def lca(*paths: str) -> str | None:
     """Return the longest common ancestor of the paths."""
     if not paths:
         return None
-    every = [_labels(path) for path in paths]
-    if any(not labels for labels in every):
+    label_lists = [_labels(path) for path in paths]
+    if any(not labels for labels in label_lists):
         return None
     shared = 0
-    shortest = min(map(len, every)) - 1
-    while shared < shortest and len({labels[shared] for labels in every}) == 1:
+    shortest = min(map(len, label_lists)) - 1
+    while shared < shortest and len({labels[shared] for labels in label_lists}) == 1:
         shared += 1
-    return ".".join(every[0][:shared])
+    return ".".join(label_lists[0][:shared])
 
 
 implements("_lca")(lambda paths: lca(*filter(None, paths.elements)))
@@ -119,17 +119,17 @@ def _matches_any(path: str, queries: Array) -> bool:
     return any(query is not None and _matches(path, query) for query in queries.elements)
 
 
-def _fulfils(path: str, query: str) -> bool:
+def _matches_text_query(path: str, query: str) -> bool:
     return holds(text_query(query), _dotted(path))
 
 
-def _with_arrays(name: str, backwards: str, test: Callable[[str, Any], bool]) -> None:
+def _register_operator(name: str, commutator: str, test: Callable[[str, Any], bool]) -> None:
     """Register an operator, its commutator, and the variants of both for an array of paths."""
     implements(name)(test)
-    implements(backwards)(lambda query, path: test(path, query))
+    implements(commutator)(lambda query, path: test(path, query))
     any_of = _any(test)
     implements(f"_{name}")(any_of)
-    implements(f"_{backwards}")(lambda query, paths: any_of(paths, query))
+    implements(f"_{commutator}")(lambda query, paths: any_of(paths, query))
 
 
 def _any(test: Callable[[str, Any], bool]) -> Callable[[Array, Any], bool]:
@@ -143,9 +143,9 @@ def _first(test: Callable[[str, Any], bool]) -> Callable[[Array, Any], str | Non
     )
 
 
-_with_arrays("ltq_regex", "ltq_rregex", _matches)
-_with_arrays("lt_q_regex", "lt_q_rregex", _matches_any)
-_with_arrays("ltxtq_exec", "ltxtq_rexec", _fulfils)
+_register_operator("ltq_regex", "ltq_rregex", _matches)
+_register_operator("lt_q_regex", "lt_q_rregex", _matches_any)
+_register_operator("ltxtq_exec", "ltxtq_rexec", _matches_text_query)
 implements("_ltree_isparent")(_any(is_parent))
 implements("_ltree_r_isparent")(lambda other, paths: _any(is_parent)(paths, other))
 implements("_ltree_risparent")(_any(_is_below))
@@ -153,4 +153,4 @@ implements("_ltree_r_risparent")(lambda other, paths: _any(_is_below)(paths, oth
 implements("_ltree_extract_isparent")(_first(is_parent))
 implements("_ltree_extract_risparent")(_first(_is_below))
 implements("_ltq_extract_regex")(_first(_matches))
-implements("_ltxtq_extract_exec")(_first(_fulfils))
+implements("_ltxtq_extract_exec")(_first(_matches_text_query))

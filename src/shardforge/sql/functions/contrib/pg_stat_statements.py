@@ -22,7 +22,7 @@ _PLANNING: Final = (0, *[0.0] * 5)
 _BLOCKS_WAL_AND_JIT: Final = (*[0] * 10, *[0.0] * 4, 0, 0, Decimal(0), *[0, 0.0] * 4)
 
 
-def _counted(context: EvalContext) -> StatementStats:
+def _statement_stats(context: EvalContext) -> StatementStats:
     return wait_here(context.session.statements.counted(context.session.may_watch))
 
 
@@ -33,7 +33,7 @@ def pg_stat_statements(context: EvalContext, show_text: bool) -> list[tuple[Any,
     roles = {role.name: role.id for role in snapshot.roles()}
     databases = {database.name: database.id for database in snapshot.databases()}
     rows = []
-    for one in each(_counted(context).statements):
+    for one in each(_statement_stats(context).statements):
         user, database, query_id = one.identity
         if user in roles and database in databases:
             what = roles[user], databases[database], True, query_id or None, one.text if show_text else None
@@ -45,7 +45,7 @@ def pg_stat_statements(context: EvalContext, show_text: bool) -> list[tuple[Any,
 @implements("pg_stat_statements_info", context=True)
 def pg_stat_statements_info(context: EvalContext) -> tuple[int, int]:
     """Return the number of evictions of rarely used statements, and the time of the last reset."""
-    counted = _counted(context)
+    counted = _statement_stats(context)
     return counted.evictions, counted.reset_us - UNIX_EPOCH_TO_2000_US
 
 

@@ -21,9 +21,9 @@ from shardforge.encoding.letters import (
     complement,
     lower,
     lower_keeping_dotted_i,
+    mask_unassigned,
     members_of,
-    within_ascii,
-    without_newer,
+    replace_non_ascii,
 )
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -41,7 +41,7 @@ _REGEX_PART: Final = re.compile(
     re.VERBOSE,
 )
 """Matches an anchor, an alternation bar, or one character with its quantifier."""
-_LIMITS: Final = {
+_DEFAULT_THRESHOLDS: Final = {
     "pg_trgm.similarity_threshold": 0.3,
     "pg_trgm.word_similarity_threshold": 0.6,
     "pg_trgm.strict_word_similarity_threshold": 0.5,
@@ -68,7 +68,7 @@ def _rules(*, former: bool) -> _Words:
         letter, other = r"[^\W_]", r"[\W_]"
     else:
         letter, other = bracketed(members_of("alnum")), bracketed(complement(members_of("alnum")))
-    fold = (lambda text: without_newer(lower_keeping_dotted_i(text))) if former else lower
+    fold = (lambda text: mask_unassigned(lower_keeping_dotted_i(text))) if former else lower
     return _Words(fold, re.compile(f"{letter}+"), re.compile(f"{letter}*+"), re.compile(f"{other}*+"))
 
 
@@ -94,14 +94,14 @@ def pieces_of(word: str) -> Iterable[str]:
     return (long[at : at + 3] for at in each(range(len(word) + 1)))
 
 
-def _all_pieces(text: str) -> Iterator[str]:
+def _all_trigrams(text: str) -> Iterator[str]:
     return chain.from_iterable(map(pieces_of, words_of(text)))
 
 
 @lru_cache(maxsize=1024)
 def trigrams(text: str) -> frozenset[str]:
     """Return the distinct trigrams of a text."""
-    return frozenset(_all_pieces(text))
+    return frozenset(_all_trigrams(text))
 
 
 def fixed_words(pattern: str, *, former: bool) -> Iterator[tuple[str, bool, bool]]:
@@ -182,63 +182,63 @@ def similarity(left: str, right: str) -> float:
 # ---------------------------------------------------------------- words
 
 
-def _likeness(shared: int, one: int, other: int) -> float:
+def _similarity_ratio(shared: int, one: int, other: int) -> float:
     return single(shared / (one + other - shared))
 
 
-def _in_words(needle: str, text: str, *, strict: bool) -> float:
+def _best_extent_similarity(needle: str, text: str, *, strict: bool) -> float:
     """Return the similarity between `needle` and the most similar extent of `text`.
 
     With `strict`, the extent must consist of whole words. The extent grows to the right, and its left end advances
     whenever that increases the similarity. The last position of each trigram is tracked to count the distinct trigrams
     in the extent.
     """
-    wanted = trigrams(needle)
-    pieces = frozen(_all_pieces(text))
-    if not wanted or not pieces:
+    needle_trigrams = trigrams(needle)
+    pieces = frozen(_all_trigrams(text))
+    if not needle_trigrams or not pieces:
         return 0.0
-    count = len(wanted)
-    last: dict[str, int] = {}
+    count = len(needle_trigrams)
+    last_seen: dict[str, int] = {}
     best = 0.0
-    lower, different, shared = 0 if strict else -1, 0, 0
+    lower, distinct, shared = 0 if strict else -1, 0, 0
     for upper, piece in enumerate(each(pieces)):
-        found = piece in wanted
+        found = piece in needle_trigrams
         if lower >= 0 or found:
-            if piece not in last:
-                different += 1
+            if piece not in last_seen:
+                distinct += 1
                 shared += found
-            last[piece] = upper
+            last_seen[piece] = upper
         if not (piece[2] == " " if strict else found):
             continue
         if lower < 0:
-            lower, different = upper, 1
-        now = _likeness(shared, count, different)
-        before, left_different, left_shared = lower, different, shared
+            lower, distinct = upper, 1
+        current = _similarity_ratio(shared, count, distinct)
+        old_lower, trial_distinct, trial_shared = lower, distinct, shared
         for start in each(range(lower, upper + 1)):
             if not strict or pieces[start][1] == " ":
-                other = _likeness(left_shared, count, left_different)
-                if other > now:
-                    now, lower, different, shared = other, start, left_different, left_shared
-            if last.get(pieces[start]) == start:
-                left_different -= 1
-                left_shared -= pieces[start] in wanted
-        best = max(best, now)
-        for start in each(range(before, lower)):
-            if last.get(pieces[start]) == start:
-                del last[pieces[start]]
+                other = _similarity_ratio(trial_shared, count, trial_distinct)
+                if other > current:
+                    current, lower, distinct, shared = other, start, trial_distinct, trial_shared
+            if last_seen.get(pieces[start]) == start:
+                trial_distinct -= 1
+                trial_shared -= pieces[start] in needle_trigrams
+        best = max(best, current)
+        for start in each(range(old_lower, lower)):
+            if last_seen.get(pieces[start]) == start:
+                del last_seen[pieces[start]]
     return best
 
 
 @implements("word_similarity")
 def word_similarity(needle: str, text: str) -> float:
     """The greatest similarity between the first text and any extent of the second."""
-    return _in_words(needle, text, strict=False)
+    return _best_extent_similarity(needle, text, strict=False)
 
 
 @implements("strict_word_similarity")
 def strict_word_similarity(needle: str, text: str) -> float:
     """The greatest similarity between the first text and any whole-word extent of the second."""
-    return _in_words(needle, text, strict=True)
+    return _best_extent_similarity(needle, text, strict=True)
 
 
 # ---------------------------------------------------------------- operators
@@ -247,10 +247,10 @@ def strict_word_similarity(needle: str, text: str) -> float:
 def limit(context: EvalContext, name: str) -> float:
     """Return the session's value of a threshold setting."""
     given = context.settings.get(name)
-    return single(float(given)) if given else single(_LIMITS[name])
+    return single(float(given)) if given else single(_DEFAULT_THRESHOLDS[name])
 
 
-def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> None:
+def _register_operators(name: str, measure: Callable[[str, str], float], ctype: str) -> None:
     """Register `%` and `<->` for one similarity measure, plus commutators for the word measures.
 
     `ctype` is appended to the registered names: "_ascii" for the variants used under LC_CTYPE C, and otherwise "".
@@ -258,10 +258,10 @@ def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> 
     setting = f"pg_trgm.{name}_threshold"
 
     def alike(context: EvalContext, left: str, right: str) -> bool:
-        return likeness(left, right) >= limit(context, setting)
+        return measure(left, right) >= limit(context, setting)
 
     def distance(left: str, right: str) -> float:
-        return single(1.0 - likeness(left, right))
+        return single(1.0 - measure(left, right))
 
     implements(f"{name}_op{ctype}", context=True)(alike)
     if name == "similarity":
@@ -274,7 +274,7 @@ def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> 
 
 def _under_c[T](function: Callable[..., T]) -> Callable[..., T]:
     """Adapt a text function for LC_CTYPE C, where non-ASCII characters separate words."""
-    return lambda *texts: function(*(within_ascii(text, " ") for text in texts))
+    return lambda *texts: function(*(replace_non_ascii(text, " ") for text in texts))
 
 
 implements("show_trgm_ascii")(_under_c(show_trgm))
@@ -283,8 +283,8 @@ for _name, _measure in (
     ("word_similarity", word_similarity),
     ("strict_word_similarity", strict_word_similarity),
 ):
-    _operators(_name, _measure, "")
-    _operators(_name, implements(f"{_name}_ascii")(_under_c(_measure)), "_ascii")
+    _register_operators(_name, _measure, "")
+    _register_operators(_name, implements(f"{_name}_ascii")(_under_c(_measure)), "_ascii")
 
 
 @implements("show_limit", context=True)

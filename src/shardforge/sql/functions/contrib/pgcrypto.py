@@ -44,8 +44,8 @@ def _hash(name: str) -> Callable[..., Any]:
 @implements("pg_digest")
 def digest(data: str | bytes, name: str) -> bytes:
     """The digest of data."""
-    made: bytes = digested(_hash(name), as_bytes(data)).digest()
-    return made
+    result: bytes = digested(_hash(name), as_bytes(data)).digest()
+    return result
 
 
 @implements("pg_hmac")
@@ -54,8 +54,8 @@ def hmac_of(data: str | bytes, key: str | bytes, name: str) -> bytes:
     make, key = _hash(name), as_bytes(key)
     if len(key) > sliced.SMALL:  # HMAC's first step for a key that is longer than a block
         key = digested(make, key).digest()
-    made: bytes = digested(partial(hmac.new, key, digestmod=make), as_bytes(data)).digest()
-    return made
+    result: bytes = digested(partial(hmac.new, key, digestmod=make), as_bytes(data)).digest()
+    return result
 
 
 # ---------------------------------------------------------------- passwords
@@ -90,8 +90,8 @@ def _md5(password: bytes, salt: bytes) -> str:
 
     def md5(*pieces: bytes) -> bytes:
         yield_point()
-        made: bytes = digested(hash_of, join(pieces)).digest()
-        return made
+        result: bytes = digested(hash_of, join(pieces)).digest()
+        return result
 
     inner, length = md5(password, salt, password), len(password)
     first = [password, b"$1$", salt, *cycled(inner, length)]
@@ -133,7 +133,7 @@ def gen_salt(kind: str, rounds: int = 0) -> str:
 _CIPHER: Final = re.compile(r"(aes|rijndael|bf|blowfish)(?:-(cbc|ecb))?(?:/pad:(pkcs|none))?")
 
 
-def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
+def _cipher(name: str, key: bytes, iv: bytes) -> tuple[Any, int, bool]:
     """Return the cipher, its block size in bytes, and whether the last block is padded."""
     from cryptography.hazmat.decrepit.ciphers.algorithms import Blowfish
     from cryptography.hazmat.primitives.ciphers import Cipher, modes
@@ -151,7 +151,7 @@ def _cipher(name: str, key: bytes, start: bytes) -> tuple[Any, int, bool]:
         algorithm, block = AES(key.ljust(size, b"\0")), 16
     else:
         algorithm, block = Blowfish(key[:56].ljust(4, b"\0")), 8
-    mode: Any = modes.ECB() if found[2] == "ecb" else modes.CBC(start[:block].ljust(block, b"\0"))
+    mode: Any = modes.ECB() if found[2] == "ecb" else modes.CBC(iv[:block].ljust(block, b"\0"))
     return Cipher(algorithm, mode), block, found[3] != "none"
 
 
@@ -170,10 +170,10 @@ def encrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
         data = concatenate(data, bytes([fill]) * fill)
     if len(data) % block:
         raise QueryError("encrypt error: Encryption failed", "39000")
-    return _through(cipher.encryptor(), data)
+    return _run_cipher(cipher.encryptor(), data)
 
 
-def _through(cipher: Any, data: bytes) -> bytes:
+def _run_cipher(cipher: Any, data: bytes) -> bytes:
     """Run whole blocks through an encryptor or a decryptor."""
     return sliced.joined([*map(cipher.update, sliced.slices(data, sliced.SMALL)), cipher.finalize()])
 
@@ -190,7 +190,7 @@ def decrypt_iv(data: bytes, key: bytes, start: bytes, name: str) -> bytes:
     cipher, block, padded = _cipher(name, key, start)
     if len(data) % block:
         raise QueryError("decrypt error: Decryption failed", "39000")
-    plain = _through(cipher.decryptor(), data)
+    plain = _run_cipher(cipher.decryptor(), data)
     if not padded:
         return plain
     fill = plain[-1] if plain else 0

@@ -52,61 +52,61 @@ def _binary(data: bytes) -> bytes:
 @implements("pgp_sym_encrypt_text", "pgp_sym_encrypt_bytea")
 def encrypt_for_password(data: str | bytes, password: str, options: str = "") -> bytes:
     """Encrypt data with a password."""
-    from shardforge.sql.functions.contrib.pgp_messages import Literal, for_password
+    from shardforge.sql.functions.contrib.pgp_messages import Literal, encrypt_with_password
 
-    chosen = options_of(options)
-    return for_password(Literal(*_contents(data, chosen)), sliced.encoded(password), chosen)
+    parsed_options = options_of(options)
+    return encrypt_with_password(Literal(*_contents(data, parsed_options)), sliced.encoded(password), parsed_options)
 
 
 @implements("pgp_pub_encrypt_text", "pgp_pub_encrypt_bytea")
 def encrypt_for_key(data: str | bytes, key: bytes, options: str = "") -> bytes:
     """Encrypt data with a public key."""
-    from shardforge.sql.functions.contrib.pgp_messages import Literal, for_key
+    from shardforge.sql.functions.contrib.pgp_messages import Literal, encrypt_with_key
 
-    chosen = options_of(options)
-    return for_key(Literal(*_contents(data, chosen)), _binary(key), chosen)
+    parsed_options = options_of(options)
+    return encrypt_with_key(Literal(*_contents(data, parsed_options)), _binary(key), parsed_options)
 
 
-def _opened(message: bytes, key: bytes | None, password: str) -> tuple[bytes, bytes]:
-    from shardforge.sql.functions.contrib.pgp_messages import opened_by_key, opened_by_password
+def _decrypt(message: bytes, key: bytes | None, password: str) -> tuple[bytes, bytes]:
+    from shardforge.sql.functions.contrib.pgp_messages import decrypt_by_key, decrypt_by_password
 
     if key is None:
-        return opened_by_password(_binary(message), sliced.encoded(password))
-    return opened_by_key(_binary(message), _binary(key), sliced.encoded(password))
+        return decrypt_by_password(_binary(message), sliced.encoded(password))
+    return decrypt_by_key(_binary(message), _binary(key), sliced.encoded(password))
 
 
 @implements("pgp_sym_decrypt_bytea")
 def decrypt_with_password(message: bytes, password: str, options: str = "") -> bytes:
     """Decrypt a password-encrypted message. Raises: 39000."""
     options_of(options)
-    return _opened(message, None, password)[1]
+    return _decrypt(message, None, password)[1]
 
 
 @implements("pgp_sym_decrypt_text")
 def decrypt_text_with_password(message: bytes, password: str, options: str = "") -> str:
     """Decrypt a password-encrypted message as text. Raises: 39000, 22021."""
-    chosen = options_of(options)
-    form, data = _opened(message, None, password)
+    parsed_options = options_of(options)
+    form, data = _decrypt(message, None, password)
     if form not in b"tu":
         raise _not_text()
-    return _text(data, chosen)
+    return _text(data, parsed_options)
 
 
 @implements("pgp_pub_decrypt_bytea")
 def decrypt_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> bytes:
     """Decrypt a message that was encrypted with a public key. Raises: 39000."""
     options_of(options)
-    return _opened(message, key, password)[1]
+    return _decrypt(message, key, password)[1]
 
 
 @implements("pgp_pub_decrypt_text")
 def decrypt_text_with_key(message: bytes, key: bytes, password: str = "", options: str = "") -> str:
     """Decrypt a message that was encrypted with a public key, as text. Raises: 39000, 22021."""
-    chosen = options_of(options)
-    form, data = _opened(message, key, password)
+    parsed_options = options_of(options)
+    form, data = _decrypt(message, key, password)
     try:
         # Earlier releases marked text in these messages as binary, so accept binary data if it is valid text.
-        return _text(data, chosen)
+        return _text(data, parsed_options)
     except QueryError:
         if form not in b"tu":
             raise _not_text() from None
@@ -122,7 +122,7 @@ _ARMOR: Final = regex.compile(
 
 
 @cache
-def _remainders() -> list[int]:
+def _crc24_table() -> list[int]:
     """Return the CRC-24 lookup table."""
     found = []
     for byte in range(256):
@@ -136,7 +136,7 @@ def _remainders() -> list[int]:
 
 
 def _checksum(data: bytes) -> bytes:
-    value, remainders = 0xB704CE, _remainders()
+    value, remainders = 0xB704CE, _crc24_table()
     for piece in sliced.slices(data, sliced.STRETCH):
         for byte in piece:
             value = (value & 0xFFFF) << 8 ^ remainders[value >> 16 ^ byte]
@@ -159,7 +159,7 @@ def _corrupt() -> QueryError:
     return QueryError("Corrupt ascii-armor", "39000")
 
 
-def _armored(text: str) -> tuple[str, str, str]:
+def _parse_armor(text: str) -> tuple[str, str, str]:
     """Return the header lines, data and checksum of an armored text. RFC 9580 omits the checksum."""
     text = sliced.replaced(text, "\r\n", "\n")
     seconds = SECONDS_MAX + len(text) / sliced.PIECE  # only invalid armor causes heavy backtracking
@@ -178,7 +178,7 @@ def _armored(text: str) -> tuple[str, str, str]:
 @implements("pg_dearmor")
 def dearmor(text: str) -> bytes:
     """Decode an armored text. Raises: 39000."""
-    _, symbols, checksum = _armored(text)
+    _, symbols, checksum = _parse_armor(text)
     try:
         data = base64.b64decode(symbols) if len(symbols) <= sliced.PIECE else decode_base64(symbols)
     except ValueError, QueryError:
@@ -191,7 +191,7 @@ def dearmor(text: str) -> bytes:
 @implements("pgp_armor_headers")
 def armor_headers(text: str) -> Iterator[tuple[str, str]]:
     """(key, value) of each header. Raises: 39000."""
-    headers = _armored(text)[0]
+    headers = _parse_armor(text)[0]
     for line in headers.splitlines() if len(headers) <= sliced.SMALL else filter(None, sliced.split(headers, "\n")):
         at = line.find(": ")
         yield (line, "") if at < 0 else (line[:at], line[at + 2 :])

@@ -213,21 +213,21 @@ class _Montgomery(Scheme):
         private_class, public_class = _MONTGOMERY[self._size]
         private = private_class.generate()
         ephemeral: bytes = private.public_key().public_bytes_raw()
-        shared, of_lattice, capsule = private.exchange(public_class.from_public_bytes(self._point)), b"", b""
+        shared, lattice_secret, capsule = private.exchange(public_class.from_public_bytes(self._point)), b"", b""
         if self._lattice:
-            of_lattice, capsule = _LATTICES[self._size][1].from_public_bytes(self._lattice).encapsulate()
-        wrapped = named + aes_key_wrap(self._wrapping_key(key, ephemeral, shared, of_lattice), session)
+            lattice_secret, capsule = _LATTICES[self._size][1].from_public_bytes(self._lattice).encapsulate()
+        wrapped = named + aes_key_wrap(self._wrapping_key(key, ephemeral, shared, lattice_secret), session)
         return ephemeral + capsule + bytes((len(wrapped),)) + wrapped
 
     def opened(self, key: Key, secret: Reader, fields: Reader, *, is_named: bool) -> bytes:
         private_class, public_class = _MONTGOMERY[self._size]
         private, ephemeral = private_class.from_private_bytes(secret.take(self._size)), fields.take(self._size)
-        shared, of_lattice = private.exchange(public_class.from_public_bytes(ephemeral)), b""
+        shared, lattice_secret = private.exchange(public_class.from_public_bytes(ephemeral)), b""
         if self._lattice:
             lattice_class, _, _, capsule_size = _LATTICES[self._size]
-            of_lattice = lattice_class.from_seed_bytes(secret.take(64)).decapsulate(fields.take(capsule_size))
+            lattice_secret = lattice_class.from_seed_bytes(secret.take(64)).decapsulate(fields.take(capsule_size))
         wrapped = fields.counted()
-        wrapping = self._wrapping_key(key, ephemeral, shared, of_lattice)
+        wrapping = self._wrapping_key(key, ephemeral, shared, lattice_secret)
         return wrapped[:is_named] + aes_key_unwrap(wrapping, wrapped[is_named:])
 
 
@@ -297,8 +297,8 @@ class Key:
             (algorithm, nonce_size), head = authenticated(number, mode), bytes((0xC0 | self.tag,))
             key = derived(key, len(key), head + bytes((self.version, number, mode)))
             return Reader(algorithm(key).decrypt(reader.take(nonce_size), reader.rest(), head + self.public))
-        start = reader.take(cipher.block_size)
-        plain = cipher.decrypted(key, reader.rest(), start)
+        iv = reader.take(cipher.block_size)
+        plain = cipher.decrypted(key, reader.rest(), iv)
         if protection == 255:
             return Reader(_without_checksum(plain, is_named=False))
         if not hmac.compare_digest(hashlib.sha1(plain[:-20], usedforsecurity=False).digest(), plain[-20:]):

@@ -45,9 +45,9 @@ from shardforge.sql.functions.contrib.pgp_packets import (
 from shardforge.sql.functions.strings.text import check_length
 
 _FOR_KEY, _FOR_PASSWORD, _COMPRESSED, _UNPROTECTED, _LITERAL, _PROTECTED = 1, 3, 8, 9, 11, 18
-_PASSED_OVER: Final = frozenset({2, 4, 10, 21})
+_IGNORED_PACKETS: Final = frozenset({2, 4, 10, 21})
 """Packet types that are ignored: signatures, markers and padding."""
-_CHECK: Final = b"\xd3\x14"
+_MDC_HEADER: Final = b"\xd3\x14"
 """The header of the modification detection code packet, which holds the message's digest."""
 _SHA1: Final = 2
 _TAG_SIZE: Final = 16
@@ -81,7 +81,7 @@ def _library_errors() -> Iterator[None]:
 # ---------------------------------------------------------------- writing
 
 
-def for_password(literal: Literal, password: bytes, options: Options) -> bytes:
+def encrypt_with_password(literal: Literal, password: bytes, options: Options) -> bytes:
     """Encrypt a message with a password."""
     s2k, number = new_s2k(options), options.s2k_cipher_algo or options.cipher_algo
     key, sealed = key_of_password(Reader(s2k), password, cipher_of(number).key_size), b""
@@ -91,7 +91,7 @@ def for_password(literal: Literal, password: bytes, options: Options) -> bytes:
     return sliced.joined([packet(_FOR_PASSWORD, bytes((4, number)), s2k, sealed), _encrypted(literal, key, options)])
 
 
-def for_key(literal: Literal, exported: bytes, options: Options) -> bytes:
+def encrypt_with_key(literal: Literal, exported: bytes, options: Options) -> bytes:
     """Encrypt a message with a public key. Raises: 39000."""
     key, session = encryption_key(exported), secrets.token_bytes(cipher_of(options.cipher_algo).key_size)
     with _library_errors():
@@ -112,7 +112,7 @@ def _encrypted(literal: Literal, key: bytes, options: Options) -> bytes:
     if options.disable_mdc:
         first = cipher.encrypted(key, prefix)
         return packet(_UNPROTECTED, first, cipher.encrypted(key, plain, first[2:]))
-    checked = sliced.joined([prefix, plain, _CHECK])
+    checked = sliced.joined([prefix, plain, _MDC_HEADER])
     return packet(
         _PROTECTED, b"\1", cipher.encrypted(key, sliced.joined([checked, digest_of(_SHA1, checked).digest()]))
     )
@@ -121,31 +121,31 @@ def _encrypted(literal: Literal, key: bytes, options: Options) -> bytes:
 # ---------------------------------------------------------------- reading
 
 
-def opened_by_password(message: bytes, password: bytes) -> Literal:
+def decrypt_by_password(message: bytes, password: bytes) -> Literal:
     """Decrypt a message with a password. Raises: 39000."""
     sealed, decrypt = _parts(message, _FOR_PASSWORD)
-    return _opened([partial(_session_by_password, Reader(body), password) for body in sealed], decrypt)
+    return _try_session_keys([partial(_session_by_password, Reader(body), password) for body in sealed], decrypt)
 
 
-def opened_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
+def decrypt_by_key(message: bytes, exported: bytes, password: bytes) -> Literal:
     """Decrypt a message with a secret key, which `password` unlocks. Raises: 39000."""
     keys = [key for key in keys_of(exported) if key.secret]
     if not keys:
         raise QueryError("Cannot decrypt with public key", "39000")
     sealed, decrypt = _parts(message, _FOR_KEY)
-    ways: list[Callable[[], _Session]] = []
+    session_sources: list[Callable[[], _Session]] = []
     for body in sealed:
         yield_point()
         for key in keys:
             fields = Reader(body)
             version = fields.number()
-            wanted = fields.counted()[1:] if version == 6 else fields.take(8)
+            recipient = fields.counted()[1:] if version == 6 else fields.take(8)
             # An all-zero key ID means that the message hides its recipient.
-            if fields.number() == key.algorithm and (wanted in (key.id, key.fingerprint) or not any(wanted)):
-                ways.append(partial(_session_by_key, fields, key, password, is_named=version != 6))
-    if sealed and not ways:
+            if fields.number() == key.algorithm and (recipient in (key.id, key.fingerprint) or not any(recipient)):
+                session_sources.append(partial(_session_by_key, fields, key, password, is_named=version != 6))
+    if sealed and not session_sources:
         raise QueryError("Wrong key", "39000")
-    return _opened(ways, decrypt)
+    return _try_session_keys(session_sources, decrypt)
 
 
 def _parts(message: bytes, kind: int) -> tuple[list[bytes], Callable[[_Session], bytes]]:
@@ -155,20 +155,20 @@ def _parts(message: bytes, kind: int) -> tuple[list[bytes], Callable[[_Session],
         if tag == kind:
             sealed.append(body)
         elif tag in (_PROTECTED, _UNPROTECTED):
-            return sealed, partial(_protected if tag == _PROTECTED else _unprotected, body)
-        elif tag not in (_FOR_KEY, _FOR_PASSWORD, *_PASSED_OVER):
+            return sealed, partial(_decrypt_protected if tag == _PROTECTED else _decrypt_unprotected, body)
+        elif tag not in (_FOR_KEY, _FOR_PASSWORD, *_IGNORED_PACKETS):
             break
     raise corrupt()
 
 
-def _opened(ways: list[Callable[[], _Session]], decrypt: Callable[[_Session], bytes]) -> Literal:
+def _try_session_keys(session_sources: list[Callable[[], _Session]], decrypt: Callable[[_Session], bytes]) -> Literal:
     """Try each source of the session key in turn, and return the first successful decryption."""
     failure = corrupt()
-    for way in ways:
+    for session_source in session_sources:
         yield_point()
         try:
             with _library_errors():
-                return _literal(decrypt(way()))
+                return _literal(decrypt(session_source()))
         except QueryError as error:
             if error.sqlstate != "39000":
                 raise
@@ -204,7 +204,7 @@ def _named(data: bytes) -> _Session:
     return _Session(data[0], data[1:])
 
 
-def _unprotected(body: bytes, session: _Session) -> bytes:
+def _decrypt_unprotected(body: bytes, session: _Session) -> bytes:
     cipher, reader = cipher_of(session.cipher), Reader(body)
     first = reader.take(cipher.block_size + 2)
     prefix, plain = cipher.decrypted(session.key, first), cipher.decrypted(session.key, reader.rest(), first[2:])
@@ -213,7 +213,7 @@ def _unprotected(body: bytes, session: _Session) -> bytes:
     return plain
 
 
-def _protected(body: bytes, session: _Session) -> bytes:
+def _decrypt_protected(body: bytes, session: _Session) -> bytes:
     reader = Reader(body)
     version = reader.number()
     if version == 2:
@@ -223,9 +223,9 @@ def _protected(body: bytes, session: _Session) -> bytes:
     cipher = cipher_of(session.cipher)
     whole = Reader(cipher.decrypted(session.key, reader.rest()))
     checked = whole.take(whole.left - 20)
-    if not (hmac.compare_digest(digest_of(_SHA1, checked).digest(), whole.rest()) and checked.endswith(_CHECK)):
+    if not (hmac.compare_digest(digest_of(_SHA1, checked).digest(), whole.rest()) and checked.endswith(_MDC_HEADER)):
         raise corrupt()
-    return checked[cipher.block_size + 2 : len(checked) - len(_CHECK)]
+    return checked[cipher.block_size + 2 : len(checked) - len(_MDC_HEADER)]
 
 
 def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
@@ -245,7 +245,7 @@ def _chunks(reader: Reader, session: bytes) -> Iterator[bytes]:
 
 
 def _literal(plain: bytes, *, inflated: bool = False) -> Literal:
-    found = [(tag, body) for tag, body in packets(plain) if tag not in _PASSED_OVER]
+    found = [(tag, body) for tag, body in packets(plain) if tag not in _IGNORED_PACKETS]
     if len(found) != 1:
         raise corrupt()
     tag, reader = found[0][0], Reader(found[0][1])
@@ -268,9 +268,9 @@ def _inflated(algorithm: int, data: bytes) -> Iterator[bytes]:
     total = 0
     for piece in sliced.slices(data, sliced.SMALL):
         pending = piece
-        while not state.eof and (made := state.decompress(pending, sliced.SMALL)):
+        while not state.eof and (chunk := state.decompress(pending, sliced.SMALL)):
             pending = b"" if algorithm == _BZIP2 else state.unconsumed_tail
-            total += len(made)
+            total += len(chunk)
             check_length(total)
-            yield made
+            yield chunk
             yield_point()

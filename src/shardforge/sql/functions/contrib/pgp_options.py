@@ -49,7 +49,7 @@ def options_of(text: str) -> Options:
     return options
 
 
-def _value(name: str, value: str, so_far: Options) -> int:
+def _value(name: str, value: str, options: Options) -> int:
     match name:
         case "cipher-algo" | "s2k-cipher-algo":
             return _algorithm(_CIPHERS, value, "cipher")
@@ -64,7 +64,7 @@ def _value(name: str, value: str, so_far: Options) -> int:
         case "s2k-mode":
             return _number(value, (SIMPLE, SALTED, ITERATED))
         case "s2k-count":
-            return _number(value, range(1024, 65011713) if so_far.s2k_mode == ITERATED else ())
+            return _number(value, range(1024, 65011713) if options.s2k_mode == ITERATED else ())
     if name in _SWITCHES:
         return _number(value, (0, 1))
     if name == "debug" or name.startswith("expect-"):

@@ -131,16 +131,16 @@ class Symmetric(NamedTuple):
         encrypt = Cipher(self.algorithm(key), modes.ECB()).encryptor().update
         return self._with_key_stream(encrypt, data, start)
 
-    def _with_key_stream(self, encrypt: Callable[[bytes], bytes], data: bytes, start: bytes) -> bytes:
-        made, stream = [], encrypt(start or bytes(self.block_size))
+    def _with_key_stream(self, encrypt: Callable[[bytes], bytes], data: bytes, iv: bytes) -> bytes:
+        output, stream = [], encrypt(iv or bytes(self.block_size))
         for piece in sliced.slices(data, sliced.SMALL):
             stream += encrypt(piece)
-            made.append(_mixed(piece, stream))
+            output.append(_xor(piece, stream))
             stream = stream[len(piece) :]
-        return sliced.joined(made)
+        return sliced.joined(output)
 
 
-def _mixed(piece: bytes, stream: bytes) -> bytes:
+def _xor(piece: bytes, stream: bytes) -> bytes:
     return (int.from_bytes(piece) ^ int.from_bytes(stream[: len(piece)])).to_bytes(len(piece))
 
 
@@ -208,14 +208,14 @@ def key_of_password(s2k: Reader, password: bytes, size: int) -> bytes:
     if mode not in (SIMPLE, SALTED, ITERATED):
         raise QueryError("Bad S2K mode", "39000")
     digest = s2k.number()
-    once = password if mode == SIMPLE else concatenate(s2k.take(8), password)
-    count = max(_count(s2k.number()), len(once)) if mode == ITERATED else len(once)
-    many = once * (sliced.SMALL // len(once)) if 0 < len(once) < sliced.SMALL else once
+    salted = password if mode == SIMPLE else concatenate(s2k.take(8), password)
+    count = max(_count(s2k.number()), len(salted)) if mode == ITERATED else len(salted)
+    repeated = salted * (sliced.SMALL // len(salted)) if 0 < len(salted) < sliced.SMALL else salted
     key, zeros = b"", b""
     while len(key) < size:
         state = digest_of(digest, zeros)
-        for done in range(0, count, len(many) or 1):
-            for piece in sliced.slices(memoryview(many)[: count - done], sliced.SMALL):
+        for done in range(0, count, len(repeated) or 1):
+            for piece in sliced.slices(memoryview(repeated)[: count - done], sliced.SMALL):
                 state.update(piece)
             yield_point()
         key, zeros = key + state.digest(), zeros + b"\0"

@@ -68,37 +68,37 @@ def _by_category(context: EvalContext, width: int, query: str, categories: str) 
         raise QueryError('provided "categories" SQL must return 1 column of at least one row', "42601")
     if None in names:
         raise QueryError('provided "categories" SQL must not return NULL values', "22023")
-    others = width - len(names)
-    if others < 1:
+    leading_columns = width - len(names)
+    if leading_columns < 1:
         detail = f"Query-specified return tuple has {width} columns but crosstab returns {len(names) + 1}."
         raise QueryError("invalid return type", "42804", detail=detail)
-    for _, group in groupby(_rows(context, query, others + 2), key=itemgetter(0)):
+    for _, group in groupby(_rows(context, query, leading_columns + 2), key=itemgetter(0)):
         rows = list(group)
         found = {row[-2]: row[-1] for row in rows}
-        yield [*rows[0][:others], *(found.get(name) for name in names)]
+        yield [*rows[0][:leading_columns], *(found.get(name) for name in names)]
 
 
 def _connectby(context: EvalContext, width: int, table: str, key: str, parent: str, *given: Any) -> Iterator[Texts]:
     """Walk a tree from a start key. Each row has key, parent, level, and optionally branch and serial number."""
     order, (start, depth, *rest) = ("", given) if isinstance(given[1], int) else (f" ORDER BY {given[0]}", given[1:])
     children: dict[str | None, list[str]] = {}
-    wanted = f"{key} IS NOT NULL AND {parent} IS NOT NULL AND {key} <> {parent}"
-    for child, above in _rows(context, f"SELECT {key}, {parent} FROM {table} WHERE {wanted}{order}", 2):
-        children.setdefault(above, []).append(child or "")
-    waiting: list[tuple[str, str | None, tuple[str, ...]]] = [(start, None, (start,))]
-    number = 0
-    while waiting:
+    condition = f"{key} IS NOT NULL AND {parent} IS NOT NULL AND {key} <> {parent}"
+    for child, parent_key in _rows(context, f"SELECT {key}, {parent} FROM {table} WHERE {condition}{order}", 2):
+        children.setdefault(parent_key, []).append(child or "")
+    stack: list[tuple[str, str | None, tuple[str, ...]]] = [(start, None, (start,))]
+    serial = 0
+    while stack:
         yield_point()
-        own, above, way = waiting.pop()
-        number += 1
-        branch = [(rest[0] if rest else "~").join(way)] if rest else []
-        yield [own, above, str(len(way) - 1), *branch, *([str(number)] if order else [])]
-        if depth and len(way) > depth:
+        node_key, parent_key, path = stack.pop()
+        serial += 1
+        branch = [(rest[0] if rest else "~").join(path)] if rest else []
+        yield [node_key, parent_key, str(len(path) - 1), *branch, *([str(serial)] if order else [])]
+        if depth and len(path) > depth:
             continue
-        for child in reversed(children.get(own, ())):
-            if child in way:
+        for child in reversed(children.get(node_key, ())):
+            if child in path:
                 raise QueryError("infinite recursion detected", "42P19")
-            waiting.append((child, own, (*way, child)))
+            stack.append((child, node_key, (*path, child)))
 
 
 _FUNCTIONS: Final[dict[str, Callable[..., Iterator[Texts]]]] = {"crosstab": _crosstab, "connectby": _connectby}
@@ -126,11 +126,11 @@ def table_reader(function: str, columns: Sequence[Column]) -> Read | None:
     return read
 
 
-def _without_columns(*args: Any) -> Any:
+def _require_column_list(*args: Any) -> Any:
     raise QueryError(
         'a column definition list is required for functions returning "record"',
         "42601",
     )
 
 
-implements("crosstab", "crosstab_hash", "connectby_text", "connectby_text_serial")(_without_columns)
+implements("crosstab", "crosstab_hash", "connectby_text", "connectby_text_serial")(_require_column_list)

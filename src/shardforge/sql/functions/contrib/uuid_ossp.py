@@ -17,8 +17,8 @@ from shardforge.sql.functions.strings.text import concatenate
 from shardforge.sql.functions.uuids import uuid_of_now
 
 
-def _of_name(version: int, make: Callable[..., Any], space: bytes, name: str) -> bytes:
-    digest = digested(partial(make, usedforsecurity=False), concatenate(space, sliced.encoded(name))).digest()
+def _of_name(version: int, make: Callable[..., Any], namespace: bytes, name: str) -> bytes:
+    digest = digested(partial(make, usedforsecurity=False), concatenate(namespace, sliced.encoded(name))).digest()
     return uuid.UUID(bytes=digest[:16], version=version).bytes
 
 

@@ -100,12 +100,12 @@ def _months_later(days: int, months: int) -> int:
     return days_of(year, month, min(day, month_days(year, month))) * USECS_PER_DAY
 
 
-def _infinity_of(timestamp: int) -> int:
+def _infinity_sign(timestamp: int) -> int:
     return (timestamp == TIMESTAMP_INFINITY) - (timestamp == TIMESTAMP_MINUS_INFINITY)
 
 
-def _infinitely_far(value: int, span: Interval) -> int:
-    if _infinity_of(value) == -span.infinity:
+def _add_infinite_interval(value: int, span: Interval) -> int:
+    if _infinity_sign(value) == -span.infinity:
         raise timestamp_out_of_range()
     return TIMESTAMP_INFINITY if span.infinity > 0 else TIMESTAMP_MINUS_INFINITY
 
@@ -114,7 +114,7 @@ def _infinitely_far(value: int, span: Interval) -> int:
 def timestamp_pl_interval(value: int, span: Interval) -> int:
     """timestamp + interval."""
     if span.months in INFINITE_MONTHS and span.infinity:
-        return _infinitely_far(value, span)
+        return _add_infinite_interval(value, span)
     if is_timestamp_infinite(value):
         return value
     if span.months:
@@ -131,7 +131,7 @@ def timestamp_mi_interval(value: int, span: Interval) -> int:
 def add_in_zone(zone: Zone, value: int, span: Interval) -> int:
     """timestamptz + interval, adding months and days in the zone's local time."""
     if span.months in INFINITE_MONTHS and span.infinity:
-        return _infinitely_far(value, span)
+        return _add_infinite_interval(value, span)
     if is_timestamp_infinite(value):
         return value
     if span.months:
@@ -157,7 +157,7 @@ def timestamptz_mi_interval(ctx: EvalContext, value: int, span: Interval) -> int
 def timestamp_mi(a: int, b: int) -> Interval:
     """The difference between two timestamps, in days and smaller units."""
     if is_timestamp_infinite(a) or is_timestamp_infinite(b):
-        return infinite_interval(_infinity_of(a) - _infinity_of(b))
+        return infinite_interval(_infinity_sign(a) - _infinity_sign(b))
     return justify_hours(Interval(0, 0, a - b))
 
 

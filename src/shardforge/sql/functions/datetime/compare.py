@@ -49,7 +49,7 @@ def timetz_smaller(a: TimeTz, b: TimeTz) -> TimeTz:
     return a if timetz_sort_key(a) < timetz_sort_key(b) else b
 
 
-def moment_of_date(_ctx: EvalContext | None, days: int) -> int:
+def comparable_date(_ctx: EvalContext | None, days: int) -> int:
     """Convert a date to a timestamp for comparison. The result may be out of range."""
     if days == DATE_INFINITY:
         return TIMESTAMP_INFINITY
@@ -58,7 +58,7 @@ def moment_of_date(_ctx: EvalContext | None, days: int) -> int:
     return TIMESTAMP_INFINITY - 1 if days >= TIMESTAMP_END_DATE else days * USECS_PER_DAY
 
 
-def moment_of_local(ctx: EvalContext, local: int) -> int:
+def comparable_local(ctx: EvalContext, local: int) -> int:
     """Convert a local time to a UTC timestamp for comparison. The result may be out of range."""
     if is_timestamp_infinite(local) or local == TIMESTAMP_INFINITY - 1:
         return local
@@ -67,20 +67,20 @@ def moment_of_local(ctx: EvalContext, local: int) -> int:
 
 def date_in_zone(ctx: EvalContext, days: int) -> int:
     """Return a date's midnight in the session's zone as a UTC timestamp. The result may be out of range."""
-    return moment_of_local(ctx, moment_of_date(ctx, days))
+    return comparable_local(ctx, comparable_date(ctx, days))
 
 
-def _same(_ctx: EvalContext, value: int) -> int:
+def _identity(_ctx: EvalContext, value: int) -> int:
     return value
 
 
 _CONVERSIONS: dict[tuple[str, str], tuple[Callable[..., int], Callable[..., int]]] = {
-    ("date", "timestamp"): (moment_of_date, _same),
-    ("timestamp", "date"): (_same, moment_of_date),
-    ("date", "timestamptz"): (date_in_zone, _same),
-    ("timestamptz", "date"): (_same, date_in_zone),
-    ("timestamp", "timestamptz"): (moment_of_local, _same),
-    ("timestamptz", "timestamp"): (_same, moment_of_local),
+    ("date", "timestamp"): (comparable_date, _identity),
+    ("timestamp", "date"): (_identity, comparable_date),
+    ("date", "timestamptz"): (date_in_zone, _identity),
+    ("timestamptz", "date"): (_identity, date_in_zone),
+    ("timestamp", "timestamptz"): (comparable_local, _identity),
+    ("timestamptz", "timestamp"): (_identity, comparable_local),
 }
 
 

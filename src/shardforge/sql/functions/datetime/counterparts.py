@@ -15,7 +15,7 @@ from typing import Final
 
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
-from shardforge.sql.functions.datetime.compare import date_in_zone, moment_of_date, moment_of_local
+from shardforge.sql.functions.datetime.compare import comparable_date, comparable_local, date_in_zone
 from shardforge.sql.functions.datetime.zone import timestamp_date
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import (
@@ -28,9 +28,9 @@ Conversion = Callable[[EvalContext, int], int]
 
 _ORDER: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 _LATER: Final[dict[tuple[int, int], Conversion]] = {
-    (oids.DATE, oids.TIMESTAMP): moment_of_date,
+    (oids.DATE, oids.TIMESTAMP): comparable_date,
     (oids.DATE, oids.TIMESTAMPTZ): date_in_zone,
-    (oids.TIMESTAMP, oids.TIMESTAMPTZ): moment_of_local,
+    (oids.TIMESTAMP, oids.TIMESTAMPTZ): comparable_local,
 }
 _DAYS_AROUND: Final = range(-2, 3)
 """The days around a timestamp at which `_offsets` samples a zone. No zone changes its offset twice in this span."""
@@ -51,10 +51,10 @@ def as_later(source: int, target: int) -> Conversion:
     return _LATER[source, target]
 
 
-def _offsets(ctx: EvalContext, moment: int) -> set[int]:
+def _offsets(ctx: EvalContext, timestamp: int) -> set[int]:
     """Return the UTC offsets, in microseconds east, that apply within two days of a timestamp."""
     zone = zone_of(ctx)
-    return {zone.offset_at(moment + days * USECS_PER_DAY) * USECS_PER_SECOND for days in _DAYS_AROUND}
+    return {zone.offset_at(timestamp + days * USECS_PER_DAY) * USECS_PER_SECOND for days in _DAYS_AROUND}
 
 
 def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tuple[int, ...]:
@@ -62,7 +62,7 @@ def counterparts(ctx: EvalContext, source: int, target: int, value: int) -> tupl
     locals_: tuple[int, ...] = (value,)
     if source == oids.TIMESTAMPTZ and not is_timestamp_infinite(value):
         times = sorted(value + offset for offset in _offsets(ctx, value))
-        locals_ = tuple(time for time in times if moment_of_local(ctx, time) == value)
+        locals_ = tuple(time for time in times if comparable_local(ctx, time) == value)
     if target == oids.TIMESTAMP:
         return locals_
     days = (timestamp_date(time) for time in locals_)

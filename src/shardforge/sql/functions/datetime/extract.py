@@ -48,7 +48,7 @@ _INTERVAL = "interval"
 _SCALES = {"microsecond": 0, "millisecond": 3, "second": 6}
 _CLOCK_FIELDS = frozenset(("microsecond", "millisecond", "second", "minute", "hour"))
 _GROWING = frozenset(("year", "decade", "century", "millennium", "julian", "isoyear", "epoch"))
-_KNOWN = _CLOCK_FIELDS | _GROWING | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
+_KNOWN_FIELDS = _CLOCK_FIELDS | _GROWING | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
 _RESERVED = frozenset(("now", "today", "tomorrow", "yesterday", "early", "late", "zulu"))
 _ZONE_FIELDS = frozenset(("timezone", "timezone_hour", "timezone_minute"))
 
@@ -111,7 +111,7 @@ def _local_field(name: str, field: str, local: int, type_name: str, numeric: boo
     year, month, day = date_fields(local // USECS_PER_DAY)
     found = _date_field(field, year, month, day)
     if found is None:
-        raise _refusal(name, field, type_name)
+        raise _unit_error(name, field, type_name)
     return Decimal(found) if numeric else float(found)
 
 
@@ -125,8 +125,8 @@ def _julian(fields: Fields, numeric: bool) -> Number:
 
 
 def _infinite(name: str, field: str, positive: bool, type_name: str, numeric: bool, zoned: bool) -> Number | None:
-    if field not in _KNOWN and not (zoned and field in _ZONE_FIELDS):
-        raise _refusal(name, field, type_name)
+    if field not in _KNOWN_FIELDS and not (zoned and field in _ZONE_FIELDS):
+        raise _unit_error(name, field, type_name)
     return _infinity(positive, numeric) if field in _GROWING else None
 
 
@@ -135,7 +135,7 @@ def _infinity(positive: bool, numeric: bool) -> Number:
     return Decimal(text) if numeric else float(text)
 
 
-def _refusal(name: str, field: str, type_name: str) -> Exception:
+def _unit_error(name: str, field: str, type_name: str) -> Exception:
     if field in _RESERVED and type_name in (_TIME, _TIMETZ, _INTERVAL):
         return not_recognized(name, type_name)
     return not_supported(name, type_name) if field else not_recognized(name, type_name)
@@ -193,7 +193,7 @@ def _time(name: str, value: int, numeric: bool) -> Number:
     field = find_field(name)
     found = _time_field(field, value)
     if found is None:
-        raise _refusal(name, field, _TIME)
+        raise _unit_error(name, field, _TIME)
     return _numeric(found) if numeric else _double(found)
 
 
@@ -208,13 +208,13 @@ def _timetz(name: str, value: TimeTz, numeric: bool) -> Number:
     else:
         found = _time_field(field, value.micros)
     if found is None:
-        raise _refusal(name, field, _TIMETZ)
+        raise _unit_error(name, field, _TIMETZ)
     return _numeric(found) if numeric else _double(found)
 
 
 def _interval_field(field: str, value: Interval) -> _Scaled | None:
-    years, months, _, hours, minutes, rest = interval_fields(value)
-    whole = {
+    years, months, _, hours, minutes, micros = interval_fields(value)
+    integer_fields = {
         "minute": minutes,
         "hour": hours,
         "day": value.days,
@@ -226,10 +226,10 @@ def _interval_field(field: str, value: Interval) -> _Scaled | None:
         "century": truncated(years, 100),
         "millennium": truncated(years, 1000),
     }
-    if field in whole:
-        return _Scaled(whole[field])
+    if field in integer_fields:
+        return _Scaled(integer_fields[field])
     if field in ("microsecond", "millisecond", "second"):
-        return _Scaled(rest, _SCALES[field])
+        return _Scaled(micros, _SCALES[field])
     if field == "epoch":
         quarter_days = 1461 * years + 120 * months + 4 * value.days
         return _Scaled(quarter_days * 21_600 * USECS_PER_SECOND + value.micros, 6)
@@ -241,7 +241,7 @@ def _interval(name: str, value: Interval, numeric: bool) -> Number | None:
     field = find_field(name)
     found = _interval_field(field, value)
     if found is None:
-        raise _refusal(name, field, _INTERVAL)
+        raise _unit_error(name, field, _INTERVAL)
     if value.infinity:
         # The hours and days of an interval have no limit, unlike those of a timestamp.
         return _infinity(value.infinity > 0, numeric) if field in _GROWING or field in ("hour", "day") else None
@@ -261,12 +261,12 @@ def extract_date(name: str, days: int) -> Decimal | None:
     """EXTRACT from a date."""
     name = ascii_lower(abridged(name))
     field = find_field(name)
-    known = field in _KNOWN and field not in _CLOCK_FIELDS
+    known = field in _KNOWN_FIELDS and field not in _CLOCK_FIELDS
     if is_date_infinite(days) and known:
         found = _infinite(name, field, days > 0, _DATE, True, False)
         return found if found is None or isinstance(found, Decimal) else Decimal(found)
     if not known:
-        raise _refusal(name, field, _DATE)
+        raise _unit_error(name, field, _DATE)
     if field == "epoch":
         return Decimal((days - UNIX_EPOCH_DAYS) * 86400)
     part = _date_field(field, *date_fields(days))

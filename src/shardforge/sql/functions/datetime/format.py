@@ -91,21 +91,21 @@ def _ordinal(number: str, node: TemplateNode) -> str:
     return number + (suffix.upper() if node.ordinal == "TH" else suffix)
 
 
-def _half_day(moment: _Moment, node: TemplateNode) -> str:
-    late = _remainder(moment.hour, 24) >= 12
-    text = ("P.M." if late else "A.M.") if "." in node.text else ("PM" if late else "AM")
+def _meridiem(fields: _Moment, node: TemplateNode) -> str:
+    is_pm = _remainder(fields.hour, 24) >= 12
+    text = ("P.M." if is_pm else "A.M.") if "." in node.text else ("PM" if is_pm else "AM")
     return text if node.text[0].isupper() else text.lower()
 
 
-def _era(moment: _Moment, node: TemplateNode) -> str:
-    _calendar_only(moment)
-    early = moment.year <= 0
-    text = ("B.C." if early else "A.D.") if "." in node.text else ("BC" if early else "AD")
+def _era(fields: _Moment, node: TemplateNode) -> str:
+    _reject_interval(fields)
+    is_bc = fields.year <= 0
+    text = ("B.C." if is_bc else "A.D.") if "." in node.text else ("BC" if is_bc else "AD")
     return text if node.text[0].isupper() else text.lower()
 
 
-def _calendar_only(moment: _Moment) -> None:
-    if moment.interval:
+def _reject_interval(fields: _Moment) -> None:
+    if fields.interval:
         raise QueryError(
             "invalid format specification for an interval value",
             "22007",
@@ -119,115 +119,115 @@ def _cased(name: str, node: TemplateNode) -> str:
     return name.lower() if node.text.islower() else name
 
 
-def _month_name(moment: _Moment, node: TemplateNode) -> str:
-    _calendar_only(moment)
-    name = _cased(MONTHS[moment.month - 1], node)
+def _month_name(fields: _Moment, node: TemplateNode) -> str:
+    _reject_interval(fields)
+    name = _cased(MONTHS[fields.month - 1], node)
     if node.name == "MON":
         return name[:3]
     return name if node.fill or node.translated else f"{name:<9}"
 
 
-def _day_name(moment: _Moment, node: TemplateNode) -> str:
-    _calendar_only(moment)
-    name = _cased(DAYS[moment.week_day], node)
+def _day_name(fields: _Moment, node: TemplateNode) -> str:
+    _reject_interval(fields)
+    name = _cased(DAYS[fields.week_day], node)
     if node.name == "DY":
         return name[:3]
     return name if node.fill or node.translated else f"{name:<9}"
 
 
-def _roman(moment: _Moment, node: TemplateNode) -> str:
-    if not moment.month and not moment.year:
+def _roman(fields: _Moment, node: TemplateNode) -> str:
+    if not fields.month and not fields.year:
         return ""
-    if moment.month == 0:
-        index = 12 if moment.year >= 0 else 1
+    if fields.month == 0:
+        index = 12 if fields.year >= 0 else 1
     else:
-        index = moment.month if moment.month > 0 else moment.month + 13
+        index = fields.month if fields.month > 0 else fields.month + 13
     text = _cased(ROMAN[index - 1], node)
     return text if node.fill else f"{text:<4}"
 
 
-def _century(moment: _Moment, node: TemplateNode) -> str:
-    if moment.interval:
-        value = truncated(moment.year, 100)
-    elif moment.year > 0:
-        value = (moment.year - 1) // 100 + 1
+def _century(fields: _Moment, node: TemplateNode) -> str:
+    if fields.interval:
+        value = truncated(fields.year, 100)
+    elif fields.year > 0:
+        value = (fields.year - 1) // 100 + 1
     else:
-        value = truncated(moment.year, 100) - 1
+        value = truncated(fields.year, 100) - 1
     return _padded(value, 2, node) if -99 <= value <= 99 else str(value)
 
 
-def _year_with_comma(moment: _Moment, _node: TemplateNode) -> str:
-    thousands = truncated(moment.shown_year, 1000)
-    return f"{thousands},{moment.shown_year - thousands * 1000:03d}"
+def _year_with_comma(fields: _Moment, _node: TemplateNode) -> str:
+    thousands = truncated(fields.shown_year, 1000)
+    return f"{thousands},{fields.shown_year - thousands * 1000:03d}"
 
 
-def _zone_name(moment: _Moment, node: TemplateNode) -> str:
-    _calendar_only(moment)
-    return moment.zone if node.text.isupper() else moment.zone.lower()
+def _zone_name(fields: _Moment, node: TemplateNode) -> str:
+    _reject_interval(fields)
+    return fields.zone if node.text.isupper() else fields.zone.lower()
 
 
-def _zone_hours(moment: _Moment, _node: TemplateNode) -> str:
-    _calendar_only(moment)
-    return f"{'+' if moment.offset >= 0 else '-'}{abs(moment.offset) // 3600:02d}"
+def _zone_hours(fields: _Moment, _node: TemplateNode) -> str:
+    _reject_interval(fields)
+    return f"{'+' if fields.offset >= 0 else '-'}{abs(fields.offset) // 3600:02d}"
 
 
-def _zone_minutes(moment: _Moment, _node: TemplateNode) -> str:
-    _calendar_only(moment)
-    return f"{abs(moment.offset) % 3600 // 60:02d}"
+def _zone_minutes(fields: _Moment, _node: TemplateNode) -> str:
+    _reject_interval(fields)
+    return f"{abs(fields.offset) % 3600 // 60:02d}"
 
 
-def _zone_offset(moment: _Moment, node: TemplateNode) -> str:
-    _calendar_only(moment)
-    hours, minutes = abs(moment.offset) // 3600, abs(moment.offset) % 3600 // 60
-    text = f"{'+' if moment.offset >= 0 else '-'}{_padded(hours, 2, node)}"
+def _zone_offset(fields: _Moment, node: TemplateNode) -> str:
+    _reject_interval(fields)
+    hours, minutes = abs(fields.offset) // 3600, abs(fields.offset) % 3600 // 60
+    text = f"{'+' if fields.offset >= 0 else '-'}{_padded(hours, 2, node)}"
     return f"{text}:{minutes:02d}" if minutes else text
 
 
-def _seconds_of_day(moment: _Moment, _node: TemplateNode) -> str:
-    return str((moment.hour * 60 + moment.minute) * 60 + moment.second)
+def _seconds_of_day(fields: _Moment, _node: TemplateNode) -> str:
+    return str((fields.hour * 60 + fields.minute) * 60 + fields.second)
 
 
-def _iso_day_of_year(moment: _Moment, node: TemplateNode) -> str:
-    julian = julian_of(moment.year, moment.month, moment.day)
-    year = iso_week(moment.year, moment.month, moment.day)[0]
+def _iso_day_of_year(fields: _Moment, node: TemplateNode) -> str:
+    julian = julian_of(fields.year, fields.month, fields.day)
+    year = iso_week(fields.year, fields.month, fields.day)[0]
     return _padded(julian - iso_week_monday(year) + 1, 3, node)
 
 
-def _quarter(moment: _Moment, _node: TemplateNode) -> str:
-    return str(truncated(moment.month - 1, 3) + 1) if moment.month else ""
+def _quarter(fields: _Moment, _node: TemplateNode) -> str:
+    return str(truncated(fields.month - 1, 3) + 1) if fields.month else ""
 
 
-def _iso_week_day(moment: _Moment, _node: TemplateNode) -> str:
-    _calendar_only(moment)
-    return str(moment.week_day or 7)
+def _iso_week_day(fields: _Moment, _node: TemplateNode) -> str:
+    _reject_interval(fields)
+    return str(fields.week_day or 7)
 
 
-def _week_day(moment: _Moment, _node: TemplateNode) -> str:
-    _calendar_only(moment)
-    return str(moment.week_day + 1)
+def _week_day(fields: _Moment, _node: TemplateNode) -> str:
+    _reject_interval(fields)
+    return str(fields.week_day + 1)
 
 
 def _number(width: int, value: Callable[[_Moment], int]) -> Callable[[_Moment, TemplateNode], str]:
-    return lambda moment, node: _padded(value(moment), width, node)
+    return lambda fields, node: _padded(value(fields), width, node)
 
 
 def _digits(count: int) -> Callable[[_Moment, TemplateNode], str]:
     divisor = 10 ** (6 - count)
-    return lambda moment, _node: f"{truncated(moment.micros, divisor):0{count}d}"
+    return lambda fields, _node: f"{truncated(fields.micros, divisor):0{count}d}"
 
 
-def _hour12(moment: _Moment) -> int:
-    return _remainder(moment.hour, 12) or 12
+def _hour12(fields: _Moment) -> int:
+    return _remainder(fields.hour, 12) or 12
 
 
 def _fixed(width: int, value: Callable[[_Moment], int]) -> Callable[[_Moment, TemplateNode], str]:
     """Like `_number`, but a minus sign counts towards the width."""
-    return lambda moment, node: str(value(moment)) if node.fill else str(value(moment)).zfill(width)
+    return lambda fields, node: str(value(fields)) if node.fill else str(value(fields)).zfill(width)
 
 
 _Writer = Callable[[_Moment, TemplateNode], str]
 _NAMES: dict[str, _Writer] = {
-    **dict.fromkeys(("A.M.", "P.M.", "AM", "PM"), _half_day),
+    **dict.fromkeys(("A.M.", "P.M.", "AM", "PM"), _meridiem),
     **dict.fromkeys(("A.D.", "B.C.", "AD", "BC"), _era),
     "MONTH": _month_name,
     "MON": _month_name,
@@ -276,12 +276,12 @@ _NUMBERS: dict[str, _Writer] = {
 _CALENDAR_NUMBERS = frozenset(("IDDD", "IW", "J", "IYYY", "IYY", "IY", "I"))
 
 
-def _refused(_moment: _Moment, node: TemplateNode) -> str:
+def _unsupported_for_interval(_moment: _Moment, node: TemplateNode) -> str:
     raise QueryError(f'the field "{node.text}" of an interval is not supported by to_char', "0A000")
 
 
-def _with_ordinal(moment: _Moment, node: TemplateNode) -> str:
-    return _ordinal(_NUMBERS[node.name](moment, node), node)
+def _with_ordinal(fields: _Moment, node: TemplateNode) -> str:
+    return _ordinal(_NUMBERS[node.name](fields, node), node)
 
 
 def _writer(node: TemplateNode, interval: bool) -> _Writer | None:
@@ -289,7 +289,7 @@ def _writer(node: TemplateNode, interval: bool) -> _Writer | None:
     if node.kind is not NodeKind.FIELD:
         return None
     if interval and node.name in _CALENDAR_NUMBERS:
-        return _refused
+        return _unsupported_for_interval
     return _NAMES.get(node.name) or (_with_ordinal if node.ordinal else _NUMBERS[node.name])
 
 
@@ -298,10 +298,10 @@ def _prepared(template: str, interval: bool) -> Sequence[tuple[_Writer | None, T
     return frozen((_writer(node, interval), node) for node in each(parse_template(template)))
 
 
-def _write(moment: _Moment, template: str) -> str:
+def _write(fields: _Moment, template: str) -> str:
     out = ""
-    for write, node in each(_prepared(template, moment.interval)):
-        out += node.text if write is None else write(moment, node)
+    for write, node in each(_prepared(template, fields.interval)):
+        out += node.text if write is None else write(fields, node)
     return out
 
 
@@ -320,9 +320,9 @@ def timestamptz_to_char(ctx: EvalContext, value: int, template: str) -> str | No
         return None
     zone = zone_of(ctx)
     offset = zone.offset_at(value)
-    moment = _Moment(*split(value + offset * USECS_PER_SECOND))
-    moment.offset, moment.zone = offset, zone.abbreviation_at(value)
-    return _write(moment, template)
+    fields = _Moment(*split(value + offset * USECS_PER_SECOND))
+    fields.offset, fields.zone = offset, zone.abbreviation_at(value)
+    return _write(fields, template)
 
 
 @implements("interval_to_char")
@@ -332,7 +332,7 @@ def interval_to_char(value: Interval, template: str) -> str | None:
         return None
     years, months, _, hours, minutes, rest = interval_fields(value)
     seconds = truncated(rest, USECS_PER_SECOND)
-    moment = _Moment(
+    fields = _Moment(
         years,
         months,
         value.days,
@@ -342,4 +342,4 @@ def interval_to_char(value: Interval, template: str) -> str | None:
         rest - seconds * USECS_PER_SECOND,
         interval=True,
     )
-    return _write(moment, template)
+    return _write(fields, template)

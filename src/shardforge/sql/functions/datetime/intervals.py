@@ -87,7 +87,7 @@ def _round_micro(value: float) -> float:
     return round(value * 1e6) / 1e6
 
 
-def _whole(value: float) -> int:
+def _to_int32(value: float) -> int:
     if math.isnan(value) or math.isinf(value):
         raise QueryError("interval out of range", "22008")
     found = int(value)
@@ -98,7 +98,7 @@ def _whole(value: float) -> int:
 
 def _cascade(months: float, days: float, micros: float) -> Interval:
     """Build an interval from fractional fields, carrying month fractions to days and day fractions to seconds."""
-    whole_months, whole_days = _whole(months), _whole(days)
+    whole_months, whole_days = _to_int32(months), _to_int32(days)
     month_rest = _round_micro((months - whole_months) * DAYS_PER_MONTH)
     seconds = _round_micro((days - whole_days + month_rest - int(month_rest)) * SECONDS_PER_DAY)
     if abs(seconds) >= SECONDS_PER_DAY:

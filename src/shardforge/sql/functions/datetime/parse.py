@@ -293,28 +293,28 @@ class _Reader:
         while self.at < len(self.text) and self.text[self.at] in _SPACE:
             yield_point()
             self.at += 1
-        start, copy = self.at, self.text[self.at : self.at + width]
+        start, field_text = self.at, self.text[self.at : self.at + width]
         if node.fill or self.ends_before_digits(position):
             match = _INTEGER.match(self.text, self.at)
             used = match.end() - start if match else 0
             digits = match[0] if match else ""
         else:
-            if len(copy) < width:
+            if len(field_text) < width:
                 raise _invalid(
                     f'source string too short for "{node.text}" formatting field',
-                    f"Field requires {width} characters, but only {len(copy)} remain.",
+                    f"Field requires {width} characters, but only {len(field_text)} remain.",
                     _HINT,
                 )
-            match = _INTEGER.match(copy)
+            match = _INTEGER.match(field_text)
             digits, used = (match[0], match.end()) if match else ("", 0)
             if 0 < used < width:
                 raise _invalid(
-                    f'invalid value "{copy}" for "{node.text}"',
+                    f'invalid value "{field_text}" for "{node.text}"',
                     f"Field requires {width} characters, but only {used} could be parsed.",
                     _HINT,
                 )
         if not used:
-            raise _invalid(f'invalid value "{copy}" for "{node.text}"', "Value must be an integer.")
+            raise _invalid(f'invalid value "{field_text}" for "{node.text}"', "Value must be an integer.")
         self.at += used
         value = int(digits) if used <= _DIGITS_MAX else 2**31
         if not -(2**31) <= value < 2**31:

@@ -62,8 +62,8 @@ def timestamp_zone(name: str, local: int) -> int:
     """Convert a local time in the named zone to a timestamptz."""
     if is_timestamp_infinite(local):
         return local
-    zone, changing = _named(name)
-    offset = tz.dynamic_offset_of_local(name, zone, local) if changing else zone.offset_of_local(local)
+    zone, is_dynamic = _named(name)
+    offset = tz.dynamic_offset_of_local(name, zone, local) if is_dynamic else zone.offset_of_local(local)
     return checked_timestamp(local - offset * USECS_PER_SECOND)
 
 
@@ -76,9 +76,9 @@ def timestamptz_zone(name: str, value: int) -> int:
 
 
 def _offset_at(name: str, value: int) -> int:
-    zone, changing = _named(name)
-    meant = tz.meaning_at(name, zone, value) if changing else None
-    return zone.offset_at(value) if meant is None else meant
+    zone, is_dynamic = _named(name)
+    abbreviation_offset = tz.abbreviation_offset_at(name, zone, value) if is_dynamic else None
+    return zone.offset_at(value) if abbreviation_offset is None else abbreviation_offset
 
 
 @implements("timetz_zone", context=True)

@@ -18,6 +18,7 @@ from shardforge.sql.functions.comparison import nan_larger, nan_smaller
 from shardforge.sql.functions.geometry.lines import or_none
 from shardforge.sql.functions.geometry.primitives import (
     box_within,
+    complex_quotient,
     crossing_with_line,
     distance,
     greater,
@@ -30,15 +31,14 @@ from shardforge.sql.functions.geometry.primitives import (
     meets_box,
     middle,
     moved,
-    moved_back,
     nearest,
     nearest_between,
     nearest_in_box,
     nearest_on_segment,
     overlap,
+    point_difference,
     sides,
     turned,
-    turned_back,
 )
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
@@ -54,7 +54,7 @@ def _area(box: Box) -> float:
     return multiply(subtract(high_x, low_x), subtract(high_y, low_y))
 
 
-def _by_size(prefix: str, size: Callable[[Any], float]) -> None:
+def _register_area_comparisons(prefix: str, size: Callable[[Any], float]) -> None:
     """Register the operators that compare shapes by area."""
 
     def comparison(compare: Numbers) -> Callable[..., bool]:
@@ -64,7 +64,7 @@ def _by_size(prefix: str, size: Callable[[Any], float]) -> None:
         implements(f"{prefix}_{suffix}")(comparison(compare))
 
 
-_by_size("box", _area)
+_register_area_comparisons("box", _area)
 implements("points_box")(box_of)
 implements("point_box")(lambda point: (point, point))
 implements("box_area")(_area)
@@ -91,9 +91,9 @@ implements("box_below_eq")(lambda a, b: less_equal(a[0][1], b[1][1]))
 implements("box_above_eq")(lambda a, b: greater_equal(a[1][1], b[0][1]))
 
 implements("box_add")(lambda box, by: (moved(box[0], by), moved(box[1], by)))
-implements("box_sub")(lambda box, by: (moved_back(box[0], by), moved_back(box[1], by)))
+implements("box_sub")(lambda box, by: (point_difference(box[0], by), point_difference(box[1], by)))
 implements("box_mul")(lambda box, by: box_of(turned(box[0], by), turned(box[1], by)))
-implements("box_div")(lambda box, by: box_of(turned_back(box[0], by), turned_back(box[1], by)))
+implements("box_div")(lambda box, by: box_of(complex_quotient(box[0], by), complex_quotient(box[1], by)))
 
 
 @implements("box_intersect")
@@ -163,7 +163,7 @@ def _circle_area(circle: Circle) -> float:
     return multiply(multiply(circle[1], circle[1]), math.pi)
 
 
-_by_size("circle", _circle_area)
+_register_area_comparisons("circle", _circle_area)
 implements("circle_ne")(lambda a, b: abs(_circle_area(a) - _circle_area(b)) > EPSILON)
 implements("cr_circle")(lambda center, radius: (center, radius))
 implements("circle_area")(_circle_area)
@@ -172,11 +172,11 @@ implements("circle_radius")(operator.itemgetter(1))
 implements("circle_diameter")(lambda circle: multiply(circle[1], 2.0))
 
 
-def _edges(place: int) -> tuple[Callable[[Circle], float], Callable[[Circle], float]]:
-    """Return functions for a circle's minimum and maximum x (if `place` is 0) or y (if it is 1)."""
+def _edges(axis: int) -> tuple[Callable[[Circle], float], Callable[[Circle], float]]:
+    """Return functions for a circle's minimum and maximum x (if `axis` is 0) or y (if it is 1)."""
     return (
-        lambda circle: subtract(circle[0][place], circle[1]),
-        lambda circle: add(circle[0][place], circle[1]),
+        lambda circle: subtract(circle[0][axis], circle[1]),
+        lambda circle: add(circle[0][axis], circle[1]),
     )
 
 
@@ -215,9 +215,9 @@ implements("dist_pc")(lambda point, circle: _not_negative(subtract(distance(poin
 implements("dist_cpoint")(lambda circle, point: _not_negative(subtract(distance(point, circle[0]), circle[1])))
 
 implements("circle_add_pt")(lambda circle, by: (moved(circle[0], by), circle[1]))
-implements("circle_sub_pt")(lambda circle, by: (moved_back(circle[0], by), circle[1]))
+implements("circle_sub_pt")(lambda circle, by: (point_difference(circle[0], by), circle[1]))
 implements("circle_mul_pt")(lambda circle, by: (turned(circle[0], by), multiply(circle[1], hypotenuse(*by))))
-implements("circle_div_pt")(lambda circle, by: (turned_back(circle[0], by), divide(circle[1], hypotenuse(*by))))
+implements("circle_div_pt")(lambda circle, by: (complex_quotient(circle[0], by), divide(circle[1], hypotenuse(*by))))
 
 
 @implements("circle_box")
@@ -252,8 +252,8 @@ def circle_poly(count: int, circle: Circle) -> Points:
     step = divide(2 * math.pi, float(count))
     found: list[Point] = []
     for part in parts(range(count)):
-        for place in part:
-            angle = multiply(step, float(place))
+        for index in part:
+            angle = multiply(step, float(index))
             found.append((subtract(x, multiply(radius, math.cos(angle))), add(y, multiply(radius, math.sin(angle)))))
     return tuple(found)
 

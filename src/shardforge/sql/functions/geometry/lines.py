@@ -12,6 +12,7 @@ import math
 from shardforge.errors import QueryError
 from shardforge.sql.functions.comparison import nan_eq
 from shardforge.sql.functions.geometry.primitives import (
+    complex_quotient,
     crossing,
     crossing_of_lines,
     crossing_with_line,
@@ -25,14 +26,13 @@ from shardforge.sql.functions.geometry.primitives import (
     less_equal,
     middle,
     moved,
-    moved_back,
     nearest_between,
     nearest_on_line,
     nearest_on_segment,
     nearest_to_line,
     on_segment,
+    point_difference,
     turned,
-    turned_back,
 )
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
@@ -58,9 +58,9 @@ implements("point_ne")(lambda a, b: not same_point(a, b))
 implements("point_distance")(distance)
 implements("point_slope")(slope)
 implements("point_add")(moved)
-implements("point_sub")(moved_back)
+implements("point_sub")(point_difference)
 implements("point_mul")(turned)
-implements("point_div")(turned_back)
+implements("point_div")(complex_quotient)
 
 # ---------------------------------------------------------------- line
 

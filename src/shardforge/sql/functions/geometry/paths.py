@@ -12,24 +12,24 @@ from functools import reduce
 from itertools import chain, pairwise
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.chunks import frozen, in_a_row
+from shardforge.scheduler.chunks import concatenated, frozen
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.comparison import COMPARISONS, nan_smaller
 from shardforge.sql.functions.geometry.primitives import (
     bounds,
     box_within,
+    complex_quotient,
     crossing,
     distance,
+    locate_in_polygon,
     middle,
     moved,
-    moved_back,
     nearest_between,
     nearest_on_segment,
     on_segment,
     overlap,
-    place_in,
+    point_difference,
     turned,
-    turned_back,
 )
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.float_arithmetic import add, divide, multiply, subtract
@@ -114,7 +114,7 @@ def on_ppath(point: Point, path: Path) -> bool:
     """Whether a point lies on an open path, or within a closed one."""
     closed, points = path
     if closed:
-        return place_in(point, points) != 0
+        return locate_in_polygon(point, points) != 0
     return any(
         same(add(distance(point, start), distance(point, end)), distance(start, end))
         for start, end in _edges(points, closed=False)
@@ -127,7 +127,7 @@ implements("path_contain_pt(path,point)")(lambda path, point: on_ppath(point, pa
 @implements("path_add")
 def path_add(one: Path, other: Path) -> Path | None:
     """The concatenation of two open paths."""
-    return None if one[0] or other[0] else (False, in_a_row(one[1], other[1]))
+    return None if one[0] or other[0] else (False, concatenated(one[1], other[1]))
 
 
 def _each_point(change: Callable[[Point, Point], Point]) -> Callable[[Path, Point], Path]:
@@ -135,9 +135,9 @@ def _each_point(change: Callable[[Point, Point], Point]) -> Callable[[Path, Poin
 
 
 implements("path_add_pt")(_each_point(moved))
-implements("path_sub_pt")(_each_point(moved_back))
+implements("path_sub_pt")(_each_point(point_difference))
 implements("path_mul_pt")(_each_point(turned))
-implements("path_div_pt")(_each_point(turned_back))
+implements("path_div_pt")(_each_point(complex_quotient))
 
 
 @implements("path_poly")
@@ -185,7 +185,7 @@ def poly_same(a: Points, b: Points) -> bool:
         if same_point(point, a[0]):
             ahead = chain(range(start, len(b)), range(start))
             back = range(start, start - len(b), -1)
-            if any(all(map(same_point, map(b.__getitem__, places), each(a))) for places in (ahead, back)):
+            if any(all(map(same_point, map(b.__getitem__, indexes), each(a))) for indexes in (ahead, back)):
                 return True
     return False
 
@@ -197,7 +197,7 @@ def poly_overlap(a: Points, b: Points) -> bool:
         return False
     if any(crossing(edge, other) is not None for edge in _edges(a) for other in _edges(b)):
         return True
-    return place_in(a[0], b) != 0 or place_in(b[0], a) != 0
+    return locate_in_polygon(a[0], b) != 0 or locate_in_polygon(b[0], a) != 0
 
 
 @implements("poly_distance")
@@ -224,29 +224,29 @@ def _is_inside(start: Point, end: Point, polygon: Points) -> bool:
     the check of the whole segment resumes at the next edge. Each entry of the work list is (start, end, index of the
     next edge, whether the segment has crossed an edge).
     """
-    left = [(start, end, 0, False)]
-    while left:
-        one, other, first, crossed = left.pop()
-        for place in range(first, len(polygon)):
+    pending = [(start, end, 0, False)]
+    while pending:
+        one, other, first, crossed = pending.pop()
+        for edge_index in range(first, len(polygon)):
             yield_point()
-            edge = (polygon[place - 1], polygon[place])
-            parts_left: list[Segment] = []
+            edge = (polygon[edge_index - 1], polygon[edge_index])
+            subsegments: list[Segment] = []
             if on_segment(one, edge):
                 if on_segment(other, edge):
                     break
-                parts_left = _beyond(one, other, edge)
+                subsegments = _beyond(one, other, edge)
             elif on_segment(other, edge):
-                parts_left = _beyond(other, one, edge)
+                subsegments = _beyond(other, one, edge)
             else:
                 found = crossing((one, other), edge)
                 if found is not None:
-                    crossed, parts_left = True, [(other, found), (one, found)]
-            if parts_left:
-                left.append((one, other, place + 1, crossed))
-                left += [(*part, place + 1, False) for part in parts_left]
+                    crossed, subsegments = True, [(other, found), (one, found)]
+            if subsegments:
+                pending.append((one, other, edge_index + 1, crossed))
+                pending += [(*part, edge_index + 1, False) for part in subsegments]
                 break
         else:
-            if not crossed and place_in(middle(one, other), polygon) == 0:
+            if not crossed and locate_in_polygon(middle(one, other), polygon) == 0:
                 return False
     return True
 
@@ -260,14 +260,14 @@ def _beyond(touching: Point, other: Point, edge: Segment) -> list[Segment]:
     return [(other, end) for end in ends if on_segment(end, (touching, other))][:1]
 
 
-implements("poly_contain_pt")(lambda polygon, point: place_in(point, polygon) != 0)
-implements("pt_contained_poly")(lambda point, polygon: place_in(point, polygon) != 0)
+implements("poly_contain_pt")(lambda polygon, point: locate_in_polygon(point, polygon) != 0)
+implements("pt_contained_poly")(lambda point, polygon: locate_in_polygon(point, polygon) != 0)
 
 
 @implements("dist_ppoly")
 def dist_ppoly(point: Point, polygon: Points) -> float:
     """The distance between a point and a polygon."""
-    if place_in(point, polygon) != 0:
+    if locate_in_polygon(point, polygon) != 0:
         return 0.0
     edges = chain([(polygon[0], polygon[-1])], _edges(polygon, closed=False))
     found = _least(nearest_on_segment(edge, point)[0] for edge in edges)

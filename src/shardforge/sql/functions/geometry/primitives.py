@@ -28,7 +28,7 @@ from shardforge.sql.types.geometry import (
 )
 
 ON_EDGE: Final = 2
-"""The result of `place_in` for a point on the polygon's boundary."""
+"""The result of `locate_in_polygon` for a point on the polygon's boundary."""
 
 # ---------------------------------------------------------------- numbers that are equal within EPSILON
 
@@ -100,7 +100,7 @@ def moved(a: Point, by: Point) -> Point:
     return add(a[0], by[0]), add(a[1], by[1])
 
 
-def moved_back(a: Point, by: Point) -> Point:
+def point_difference(a: Point, by: Point) -> Point:
     """The difference of two points."""
     return subtract(a[0], by[0]), subtract(a[1], by[1])
 
@@ -113,7 +113,7 @@ def turned(a: Point, by: Point) -> Point:
     )
 
 
-def turned_back(a: Point, by: Point) -> Point:
+def complex_quotient(a: Point, by: Point) -> Point:
     """Divide two points as complex numbers."""
     square = add(multiply(by[0], by[0]), multiply(by[1], by[1]))
     return (
@@ -282,26 +282,26 @@ def nearest_in_box(box: Box, point: Point) -> tuple[float, Point]:
 # ---------------------------------------------------------------- polygons
 
 
-def place_in(point: Point, points: Sequence[Point]) -> int:
+def locate_in_polygon(point: Point, points: Sequence[Point]) -> int:
     """Return 0 if a point is outside a polygon, 1 if it is inside, or `ON_EDGE`.
 
     It counts the signed crossings of the polygon's edges with a ray that extends to the right from the point.
     """
     crossed = 0
     x, y = point
-    before_x, before_y = subtract(points[-1][0], x), subtract(points[-1][1], y)
+    previous_x, previous_y = subtract(points[-1][0], x), subtract(points[-1][1], y)
     for part in parts(points):
         for next_x, next_y in part:
             at_x, at_y = subtract(next_x, x), subtract(next_y, y)
-            found = _crossed(at_x, at_y, before_x, before_y)
+            found = _axis_crossing(at_x, at_y, previous_x, previous_y)
             if found is None:
                 return ON_EDGE
             crossed += found
-            before_x, before_y = at_x, at_y
+            previous_x, previous_y = at_x, at_y
     return int(crossed != 0)
 
 
-def _crossed(x: float, y: float, before_x: float, before_y: float) -> int | None:
+def _axis_crossing(x: float, y: float, previous_x: float, previous_y: float) -> int | None:
     """Return how an edge crosses the positive x axis.
 
     The result is 2 or -2 for a full crossing, depending on its direction, 1 or -1 if the edge ends on the axis, 0 if it
@@ -311,22 +311,22 @@ def _crossed(x: float, y: float, before_x: float, before_y: float) -> int | None
         if is_zero(x):
             return None
         if greater(x, 0):
-            if is_zero(before_y):
-                return 0 if greater(before_x, 0) else None
-            return 1 if less(before_y, 0) else -1
-        if is_zero(before_y):
-            return 0 if less(before_x, 0) else None
+            if is_zero(previous_y):
+                return 0 if greater(previous_x, 0) else None
+            return 1 if less(previous_y, 0) else -1
+        if is_zero(previous_y):
+            return 0 if less(previous_x, 0) else None
         return 0
     direction = 1 if greater(y, 0) else -1
-    if is_zero(before_y):
-        return 0 if less(before_x, 0) else direction
-    if less(before_y, 0) if direction < 0 else greater(before_y, 0):
+    if is_zero(previous_y):
+        return 0 if less(previous_x, 0) else direction
+    if less(previous_y, 0) if direction < 0 else greater(previous_y, 0):
         return 0
-    if greater_equal(x, 0) and greater(before_x, 0):
+    if greater_equal(x, 0) and greater(previous_x, 0):
         return 2 * direction
-    if less(x, 0) and less_equal(before_x, 0):
+    if less(x, 0) and less_equal(previous_x, 0):
         return 0
-    side = subtract(multiply(subtract(x, before_x), y), multiply(subtract(y, before_y), x))
+    side = subtract(multiply(subtract(x, previous_x), y), multiply(subtract(y, previous_y), x))
     if is_zero(side):
         return None
     if less(side, 0) if direction < 0 else greater(side, 0):

@@ -23,7 +23,7 @@ def _slice(text: str, node: Node | None) -> str | None:
     return None if node is None else text[node.start : node.end]
 
 
-def _plain(text: str, node: Node | None) -> str | None:
+def _as_text(text: str, node: Node | None) -> str | None:
     if node is None or node.kind == "null":
         return None
     return node.text if node.kind == "string" else text[node.start : node.end]
@@ -71,7 +71,7 @@ def array_element(text: str, index: int) -> str | None:
 @implements("json_array_element_text")
 def array_element_text(text: str, index: int) -> str | None:
     """value ->> index."""
-    return _plain(text, _item(outline(text), index))
+    return _as_text(text, _item(outline(text), index))
 
 
 @implements("json_extract_path")
@@ -83,7 +83,7 @@ def extract_path(text: str, path: Array) -> str | None:
 @implements("json_extract_path_text")
 def extract_path_text(text: str, path: Array) -> str | None:
     """value #>> path."""
-    return _plain(text, _path(text, path.elements))
+    return _as_text(text, _path(text, path.elements))
 
 
 @implements("json_typeof")
@@ -119,7 +119,7 @@ def array_elements(text: str) -> Iterator[str]:
 @implements("json_array_elements_text")
 def array_elements_text(text: str) -> Iterator[str | None]:
     """The elements of an array, as text."""
-    return (_plain(text, n) for n in _elements(text, "json_array_elements_text"))
+    return (_as_text(text, n) for n in _elements(text, "json_array_elements_text"))
 
 
 def _fields(text: str) -> Sequence[tuple[str, Node]]:
@@ -140,7 +140,7 @@ def each(text: str) -> Iterator[tuple[str, str]]:
 @implements("json_each_text")
 def each_text(text: str) -> Iterator[tuple[str, str | None]]:
     """The keys of an object, with their values as text."""
-    return ((name, _plain(text, n)) for name, n in _fields(text))
+    return ((name, _as_text(text, n)) for name, n in _fields(text))
 
 
 @implements("json_object_keys")

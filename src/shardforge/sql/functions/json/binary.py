@@ -168,12 +168,12 @@ def _contains(whole: JsonTree, part: JsonTree) -> bool:
 def contains(whole: Jsonb, part: Jsonb) -> bool:
     """whole @> part. At the root an array may contain a bare scalar."""
     if whole.stored:
-        known = whole.contains_by_text(part)
-        if known is not None:
-            return known
+        verdict = whole.contains_by_text(part)
+        if verdict is not None:
+            return verdict
     a, b = whole.value, part.value
     if isinstance(a, list) and is_scalar(b):
-        return any(_same_scalar(item, b) for some in parts(a) for item in some)
+        return any(_same_scalar(item, b) for chunk in parts(a) for item in chunk)
     return _contains(a, b)
 
 
@@ -323,16 +323,16 @@ def _to_integer(bits: int, type_text: str) -> Callable[[Jsonb], int]:
     return call
 
 
-def _cast(name: str, convert: Callable[[Jsonb], Any]) -> None:
+def _register_cast(name: str, convert: Callable[[Jsonb], Any]) -> None:
     """Register a cast and its PostgreSQL 18 variant, which converts JSON null to NULL."""
     implements(name)(convert)
     implements(f"{name}_18")(lambda value: None if value.value is None else convert(value))
 
 
-_cast("jsonb_bool", jsonb_bool)
-_cast("jsonb_numeric", jsonb_numeric)
-_cast("jsonb_float4", _through_text("float4", "real"))
-_cast("jsonb_float8", _through_text("float8", "double precision"))
-_cast("jsonb_int2", _to_integer(16, "smallint"))
-_cast("jsonb_int4", _to_integer(32, "integer"))
-_cast("jsonb_int8", _to_integer(64, "bigint"))
+_register_cast("jsonb_bool", jsonb_bool)
+_register_cast("jsonb_numeric", jsonb_numeric)
+_register_cast("jsonb_float4", _through_text("float4", "real"))
+_register_cast("jsonb_float8", _through_text("float8", "double precision"))
+_register_cast("jsonb_int2", _to_integer(16, "smallint"))
+_register_cast("jsonb_int4", _to_integer(32, "integer"))
+_register_cast("jsonb_int8", _to_integer(64, "bigint"))

@@ -32,11 +32,11 @@ def concat(a: Jsonb, b: Jsonb) -> Jsonb:
     """a || b: objects merge, anything else becomes one array."""
     left, right = a.value, b.value
     if isinstance(left, dict) and isinstance(right, dict):
-        return Jsonb(ordered_object(_both(left, right, chain(left.items(), right.items()))))
-    return Jsonb(_both(left, right, chain(_as_list(left), _as_list(right))))
+        return Jsonb(ordered_object(_merged_list(left, right, chain(left.items(), right.items()))))
+    return Jsonb(_merged_list(left, right, chain(_as_list(left), _as_list(right))))
 
 
-def _both(left: JsonTree, right: JsonTree, items: Iterable[Any]) -> list[Any]:
+def _merged_list(left: JsonTree, right: JsonTree, items: Iterable[Any]) -> list[Any]:
     return LongList(items) if is_long(left) or is_long(right) else list_of(items)
 
 
@@ -183,8 +183,8 @@ class _Setter:
             return self.beyond(tree, found, index, level)
         if not last or not self.change.creates:
             return tree
-        place = 0 if index < 0 else len(tree)
-        return spliced(tree, place, place, self.new)
+        position = 0 if index < 0 else len(tree)
+        return spliced(tree, position, position, self.new)
 
     def at_index(self, tree: list[JsonTree], index: int, level: int) -> JsonTree:
         if level < len(self.path) - 1:
@@ -192,8 +192,8 @@ class _Setter:
         if self.change is _Change.DELETE:
             return spliced(tree, index, index + 1)
         if self.change.inserts:
-            place = index + (self.change is _Change.INSERT_AFTER)
-            return spliced(tree, place, place, self.new)
+            position = index + (self.change is _Change.INSERT_AFTER)
+            return spliced(tree, position, position, self.new)
         return spliced(tree, index, index + 1, self.new)
 
     def beyond(self, tree: list[JsonTree], found: int, index: int, level: int) -> JsonTree:
@@ -204,7 +204,7 @@ class _Setter:
         if index < 0:
             raise QueryError(f"path element at position {level + 1} is out of range: {found}", "22023")
         item = self.new if level == len(self.path) - 1 else self.missing(level + 1)
-        return _both(tree, item, chain(tree, repeat(None, index - len(tree)), (item,)))
+        return _merged_list(tree, item, chain(tree, repeat(None, index - len(tree)), (item,)))
 
     def missing(self, level: int) -> JsonTree:
         """Wrap the new value in the containers that the rest of the path requires."""

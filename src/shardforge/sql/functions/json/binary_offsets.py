@@ -18,12 +18,12 @@ from shardforge.sql.types.numeric import EXACT
 def place_of(target: JsonTree, root: JsonTree) -> int:
     """Return the byte offset of a container within `root`, or 0 for the root itself."""
     found: list[int] = []
-    _end(root, 0, target, found)
+    _end_offset(root, 0, target, found)
     return found[-1] if found else 0
 
 
-def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
-    """Return the end offset of a value at offset `at`. Append offsets of `target` (by identity) to `found`."""
+def _end_offset(tree: JsonTree, at: int, target: JsonTree, target_offsets: list[int]) -> int:
+    """Return the end offset of a value at offset `at`. Append offsets of `target` (by identity) to `target_offsets`."""
     if isinstance(tree, str):
         return at + _size(tree)
     if tree is None or isinstance(tree, bool):
@@ -33,13 +33,13 @@ def _end(tree: JsonTree, at: int, target: JsonTree, found: list[int]) -> int:
         return at + _numeric_size(tree)
     yield_point()
     if tree is target:
-        found.append(at)
+        target_offsets.append(at)
     if isinstance(tree, dict):
         at += 4 + 8 * len(tree) + sum(map(_size, tree))
     else:
         at += 4 + 4 * len(tree)
     for item in tree.values() if isinstance(tree, dict) else tree:
-        at = _end(item, at, target, found)
+        at = _end_offset(item, at, target, target_offsets)
     return at
 
 

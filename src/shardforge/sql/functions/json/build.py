@@ -177,16 +177,16 @@ def _array_builder(build: Builder) -> Builder:
 def _build_record(settings: TypeSettings, value: Any) -> JsonTree:
     assert isinstance(value, Record), "rows converted to JSON carry their field names"
     return {
-        name: None if (item := value[place]) is None else build(settings, item)
-        for name, place, build in _field_builders(value.names, value.types)
+        name: None if (item := value[position]) is None else build(settings, item)
+        for name, position, build in _field_builders(value.names, value.types)
     }
 
 
 @lru_cache(maxsize=256)
 def _field_builders(names: tuple[str, ...], field_types: tuple[int, ...]) -> list[tuple[str, int, Builder]]:
     """Return each field's name, position and builder in jsonb key order. The last duplicate name wins."""
-    places = sorted(range(len(names)), key=lambda place: json_key_order(names[place]))
-    return [(names[place], place, jsonb_builder(field_types[place])) for place in places]
+    positions = sorted(range(len(names)), key=lambda position: json_key_order(names[position]))
+    return [(names[position], position, jsonb_builder(field_types[position])) for position in positions]
 
 
 # Functions of one value -----------------------------------------------------------------------------
@@ -243,7 +243,7 @@ def key_text(settings: TypeSettings, oid: int, value: Any) -> str:
     return plain_text(oid)(settings, value)
 
 
-def _even(name: str, count: int) -> None:
+def _require_even(name: str, count: int) -> None:
     if count % 2:
         raise QueryError(
             "argument list must have even number of elements",
@@ -258,7 +258,7 @@ def json_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callable
     writers = [_value_writer(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> str:
-        _even("json_build_object", len(values))
+        _require_even("json_build_object", len(values))
         settings, parts = ctx.settings, []
         if len(values) <= ROWS and (text := members_text(writers, settings, values)) is not None:
             return text
@@ -282,7 +282,7 @@ def jsonb_build_object(arg_types: tuple[int, ...], _result_type: int) -> Callabl
     builders = [jsonb_builder(oid) for oid in each(arg_types)]
 
     def call(ctx: EvalContext, *values: Any) -> Jsonb:
-        _even("jsonb_build_object", len(values))
+        _require_even("jsonb_build_object", len(values))
         pairs: list[tuple[str, JsonTree]] = []
         for at in each(range(0, len(values), 2)):
             if values[at] is None:

@@ -91,7 +91,7 @@ def kind_of_document(value: str | Jsonb, *, unique: bool) -> str | None:
     try:
         if not unique:
             parse_json(value)
-        elif _repeats_key(scan(value, strict=True)):
+        elif _has_duplicate_key(scan(value, strict=True)):
             return None
     except QueryError as error:
         if not error.sqlstate.startswith("22"):
@@ -100,11 +100,11 @@ def kind_of_document(value: str | Jsonb, *, unique: bool) -> str | None:
     return {"{": "OBJECT", "[": "ARRAY"}.get(value[sliced.run_end(SPACE, value, 0)], "SCALAR")
 
 
-def _repeats_key(node: Node) -> bool:
+def _has_duplicate_key(node: Node) -> bool:
     yield_point()
     keys = set()
     for key, value in node.fields:
-        if key in keys or _repeats_key(value):
+        if key in keys or _has_duplicate_key(value):
             return True
         keys.add(key)
-    return any(map(_repeats_key, node.items))
+    return any(map(_has_duplicate_key, node.items))

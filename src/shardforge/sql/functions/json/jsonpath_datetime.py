@@ -54,9 +54,9 @@ _YEAR_MAX: Final = 294276
 _DATE_YEAR_MAX: Final = 5874897
 _JULIAN_OF_2000: Final = 2451545
 _QUOTED: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
-_OF_TIMES: Final = frozenset("A.M. P.M. AM PM HH HH12 HH24 MI SS MS US SSSS SSSSS FF1 FF2 FF3 FF4 FF5 FF6".split())
-_OF_ZONES: Final = frozenset({"TZH", "TZM"})
-_OF_DAY: Final = ("time", "timetz")
+_TIME_FIELDS: Final = frozenset("A.M. P.M. AM PM HH HH12 HH24 MI SS MS US SSSS SSSSS FF1 FF2 FF3 FF4 FF5 FF6".split())
+_ZONE_FIELDS: Final = frozenset({"TZH", "TZM"})
+_TIME_OF_DAY_KINDS: Final = ("time", "timetz")
 KINDS: Final = {
     oids.DATE: "date",
     oids.TIME: "time",
@@ -69,8 +69,8 @@ METHOD_KINDS: Final = {kind.replace("tz", "_tz"): kind for kind in _OIDS}
 """Maps methods such as .time_tz() to the kind that they return. Only .datetime() takes the kind from the string."""
 _SOURCES: Final = {
     **dict.fromkeys(("date", "timestamp", "timestamptz"), ("date", "timestamp", "timestamptz")),
-    "time": (*_OF_DAY, "timestamp", "timestamptz"),
-    "timetz": (*_OF_DAY, "timestamptz"),
+    "time": (*_TIME_OF_DAY_KINDS, "timestamp", "timestamptz"),
+    "timetz": (*_TIME_OF_DAY_KINDS, "timestamptz"),
 }
 """For each target kind, the kinds that can be converted to it."""
 
@@ -101,7 +101,7 @@ class DateTimeItem(str):
         )
 
 
-def without_moment(item: JsonTree) -> JsonTree:
+def without_datetime(item: JsonTree) -> JsonTree:
     """Convert an item for storage in a document, where a date or time is a plain string."""
     return str(item) if isinstance(item, DateTimeItem) else item
 
@@ -111,9 +111,9 @@ def moment_of(oid: int, value: Any) -> DateTimeItem:
     if oid == oids.TIMETZ:
         micros, west = value
         return _moment(micros, -west, dated=False, timed=True)
-    made = DateTimeItem(plain_text(oid)(STORED_TEXT, value))
-    made.kind, made.micros, made.east = KINDS[oid], value * USECS_PER_DAY if oid == oids.DATE else value, 0
-    return made
+    item = DateTimeItem(plain_text(oid)(STORED_TEXT, value))
+    item.kind, item.micros, item.east = KINDS[oid], value * USECS_PER_DAY if oid == oids.DATE else value, 0
+    return item
 
 
 def moment(text: str, method: str = "datetime") -> DateTimeItem:
@@ -151,17 +151,17 @@ def converted(text: str, method: str, precision: Sequence[Decimal], context: Eva
     if found.kind != kind and (zoned or found.kind.endswith("tz")):
         if context is None:
             raise _needs_zone(found.kind, kind)
-        utc = _moved(found, context)[0]
+        utc = _sort_key(found, context)[0]
         if found.kind == "timestamptz":
             micros = timestamptz_timestamp(context, utc)
         east = (micros - utc) // USECS_PER_SECOND
     if kind == "date":
         micros -= micros % USECS_PER_DAY
-    elif kind in _OF_DAY:
+    elif kind in _TIME_OF_DAY_KINDS:
         micros %= USECS_PER_DAY
     if precision:
         micros = apply_precision(min(int(precision[0]), 6), micros)
-    return _moment(micros, east if zoned else None, dated=kind not in _OF_DAY, timed=kind != "date")
+    return _moment(micros, east if zoned else None, dated=kind not in _TIME_OF_DAY_KINDS, timed=kind != "date")
 
 
 def _made(parts: dict[str, str | None]) -> DateTimeItem | None:
@@ -195,26 +195,26 @@ def _moment(micros: int, east: int | None, *, dated: bool, timed: bool) -> DateT
         zone = "" if east is None else f"{'-' if east < 0 else '+'}{abs(east) // 3600:02}:{abs(east) // 60 % 60:02}"
         zone += f":{abs(east) % 60:02}" if east is not None and east % 60 else ""
         texts.append(clock + f".{fraction:06}".rstrip("0").rstrip(".") + zone)
-    made = DateTimeItem("T".join(texts) + " BC" * (year <= 0))
-    made.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
-    made.micros, made.east = micros, east or 0
-    return made
+    item = DateTimeItem("T".join(texts) + " BC" * (year <= 0))
+    item.kind = (("timestamp" if timed else "date") if dated else "time") + "tz" * (east is not None)
+    item.micros, item.east = micros, east or 0
+    return item
 
 
 def has_zone(template: str) -> bool:
     """Whether a template has a time zone field."""
-    return any(node.kind is NodeKind.FIELD and node.name in _OF_ZONES for node in each(parse_template(template)))
+    return any(node.kind is NodeKind.FIELD and node.name in _ZONE_FIELDS for node in each(parse_template(template)))
 
 
-def moment_by_template(text: str, template: str) -> DateTimeItem:
+def parse_by_template(text: str, template: str) -> DateTimeItem:
     """Parse a string with a template, whose fields determine the result's type. Raises: 22007, 22008."""
     for node in each(parse_template(_QUOTED.sub("", template))):
         if node.kind is not NodeKind.FIELD and node.text not in "-./,':; ":
             raise QueryError(f'invalid datetime format separator: "{node.text}"', "22007")
     found = Reading(text, template, standard=True)
     fields = {node.name for node in each(parse_template(template)) if node.kind is NodeKind.FIELD} - {"FX"}
-    dated, timed = bool(fields - _OF_TIMES - _OF_ZONES), bool(fields & _OF_TIMES)
-    if fields & _OF_ZONES and not timed:
+    dated, timed = bool(fields - _TIME_FIELDS - _ZONE_FIELDS), bool(fields & _TIME_FIELDS)
+    if fields & _ZONE_FIELDS and not timed:
         raise QueryError("datetime format is zoned but not timed", "22007")
     if not (dated or timed):
         raise QueryError("datetime format is not dated and not timed", "22007")
@@ -228,20 +228,20 @@ def moment_by_template(text: str, template: str) -> DateTimeItem:
 
 def order_of(left: DateTimeItem, right: DateTimeItem, context: EvalContext | None) -> int | None:
     """Return -1, 0 or 1, or None for a time of day against a date. Raises: 0A000 if a zone is missing."""
-    if (left.kind in _OF_DAY) != (right.kind in _OF_DAY):
+    if (left.kind in _TIME_OF_DAY_KINDS) != (right.kind in _TIME_OF_DAY_KINDS):
         return None
     if left.kind.endswith("tz") != right.kind.endswith("tz"):
         plain, zoned = (right, left) if left.kind.endswith("tz") else (left, right)
         if context is None:
             raise _needs_zone(plain.kind, zoned.kind)
-    first, second = _moved(left, context), _moved(right, context)
+    first, second = _sort_key(left, context), _sort_key(right, context)
     return (first > second) - (first < second)
 
 
-def _moved(given: DateTimeItem, context: EvalContext | None) -> tuple[int, int]:
+def _sort_key(item: DateTimeItem, context: EvalContext | None) -> tuple[int, int]:
     """Return the sort key: the UTC time and, as a tiebreaker for times of day, the seconds west of UTC."""
-    east = given.east
-    if context is not None and not given.kind.endswith("tz"):
-        of_day = given.kind in _OF_DAY
-        east = -time_timetz(context, given.micros).zone if of_day else zone_of(context).offset_of_local(given.micros)
-    return given.micros - east * USECS_PER_SECOND, -east if given.kind in _OF_DAY else 0
+    east = item.east
+    if context is not None and not item.kind.endswith("tz"):
+        of_day = item.kind in _TIME_OF_DAY_KINDS
+        east = -time_timetz(context, item.micros).zone if of_day else zone_of(context).offset_of_local(item.micros)
+    return item.micros - east * USECS_PER_SECOND, -east if item.kind in _TIME_OF_DAY_KINDS else 0

@@ -25,9 +25,9 @@ from shardforge.sql.functions.json.jsonpath_datetime import (
     DateTimeItem,
     converted,
     moment,
-    moment_by_template,
     order_of,
-    without_moment,
+    parse_by_template,
+    without_datetime,
 )
 from shardforge.sql.functions.json.jsonpath_methods import CONVERSIONS, NON_NUMERIC
 from shardforge.sql.functions.numbers.numeric import (
@@ -63,7 +63,7 @@ _ROUNDING: dict[str, Callable[[Decimal], Decimal]] = {
     "floor": numeric_floor,
     "ceiling": numeric_ceil,
 }
-_HOLDS: dict[str, Callable[[Any, Any], bool]] = {"==": eq, "!=": ne, "<": lt, ">": gt, "<=": le, ">=": ge}
+_OPERATORS: dict[str, Callable[[Any, Any], bool]] = {"==": eq, "!=": ne, "<": lt, ">": gt, "<=": le, ">=": ge}
 _SCALARS = frozenset((str, Decimal, bool))
 _LITERALS = {"true": True, "false": False, "null": None}
 _MEMBER = "2203A"
@@ -110,7 +110,7 @@ class Evaluator:
 
     def run(self) -> Iterator[JsonTree]:
         """Lazily yield the items that the path selects, until it ends or an error is raised."""
-        return map(without_moment, self.stream(self.path.root))
+        return map(without_datetime, self.stream(self.path.root))
 
     def any_item(self, node: PathNode) -> bool:
         """Whether an expression selects anything. Lax mode stops at the first item."""
@@ -144,14 +144,14 @@ class Evaluator:
             at, item = 1, self.value(steps[0])
             self.base = (self.variables, 1)
         else:
-            return self.back_to(before, self.follow_each(steps, 1, self.items(steps[0]), self.lax))
+            return self.restoring_base(before, self.follow_each(steps, 1, self.items(steps[0]), self.lax))
         found = self.follow(steps, at, item, self.lax)
         if not isinstance(found, list):
-            return self.back_to(before, found)
+            return self.restoring_base(before, found)
         self.base = before
         return found
 
-    def back_to(self, base: tuple[Jsonb, int], found: Iterable[JsonTree]) -> Iterator[JsonTree]:
+    def restoring_base(self, base: tuple[Jsonb, int], found: Iterable[JsonTree]) -> Iterator[JsonTree]:
         """Yield the items, and then restore the base object."""
         yield from found
         self.base = base
@@ -334,8 +334,8 @@ class Evaluator:
         levels: Any = steps[at].value
         low, high = levels
         for level, found in self.within(item, 0, high):
-            below = isinstance(found, dict | list)
-            reached = not below and level > 0 if low == LAST_LEVEL else level >= low
+            is_container = isinstance(found, dict | list)
+            reached = not is_container and level > 0 if low == LAST_LEVEL else level >= low
             if reached:
                 before, self.forgiving = self.forgiving, True
                 try:
@@ -380,7 +380,7 @@ class Evaluator:
         elif not _is_string(item):
             raise QueryError(f"jsonpath item method .{name}() can only be applied to a string", _DATETIME)
         elif name == "datetime":
-            yield moment_by_template(item, args[0]) if any(args) else moment(item)
+            yield parse_by_template(item, args[0]) if any(args) else moment(item)
         else:
             yield converted(item, name, args, self.context)
 
@@ -522,12 +522,12 @@ def _starts_with(item: JsonTree, prefix: JsonTree) -> Truth:
 def compare_items(operator: str, a: JsonTree, b: JsonTree, context: EvalContext | None = None) -> Truth:
     """Compare two items. Different kinds give unknown, except that null differs from everything."""
     if type(a) is type(b) and type(a) in _SCALARS:
-        return _HOLDS[operator](a, b)
+        return _OPERATORS[operator](a, b)
     if type_name(a) != type_name(b):
         return operator == "!=" if a is None or b is None else None
     if isinstance(a, dict | list):
         return None
     if isinstance(a, DateTimeItem) or isinstance(b, DateTimeItem):
         order = order_of(a, b, context) if isinstance(a, DateTimeItem) and isinstance(b, DateTimeItem) else None
-        return None if order is None else _HOLDS[operator](order, 0)
-    return _HOLDS[operator](0, 0) if a is None else _HOLDS[operator](a, b)
+        return None if order is None else _OPERATORS[operator](order, 0)
+    return _OPERATORS[operator](0, 0) if a is None else _OPERATORS[operator](a, b)

@@ -216,7 +216,7 @@ def record_reader(
 ) -> Callable[[EvalContext, str | Jsonb | None], Iterator[tuple[Any, ...]]]:
     """Return the row reader for a JSON function with a column definition list. Raises: 0A000 for others."""
     if function in POPULATING:
-        return _populated_with(function, columns)
+        return _populate_reader(function, columns)
     if function not in _FUNCTIONS:
         raise unsupported(f"function {function} with a column definition list")
 
@@ -243,7 +243,7 @@ def _no_row_type(function: str) -> QueryError:
     )
 
 
-def _without_columns(function: str) -> Callable[[Any], Any]:
+def _requiring_column_list(function: str) -> Callable[[Any], Any]:
     def call(_value: Any) -> Any:
         raise _no_row_type(function)
 
@@ -288,32 +288,32 @@ def populating(function: str) -> Callable[[tuple[int, ...], int], Callable[..., 
     return factory
 
 
-def _populated_with(function: str, columns: Sequence[Column]) -> Callable[..., Iterator[tuple[Any, ...]]]:
+def _populate_reader(function: str, columns: Sequence[Column]) -> Callable[..., Iterator[tuple[Any, ...]]]:
     """Build a populate function for a column definition list, which a non-null base record must match."""
     populate = populating(function)((), oids.RECORD)
-    names, wanted = tuple(column.name for column in columns), tuple(column.oid for column in columns)
+    names, declared_types = tuple(column.name for column in columns), tuple(column.oid for column in columns)
 
     def rows(ctx: EvalContext, base: Record | None, *args: Any) -> Iterator[tuple[Any, ...]]:
         if base is None:
-            base = Record([None] * len(columns), wanted, names)
+            base = Record([None] * len(columns), declared_types, names)
         found = populate(ctx, base, *args)
         for record in found if function.endswith("recordset") else (found,):
-            check_columns(record, wanted)
+            check_columns(record, declared_types)
             yield record
 
     return rows
 
 
-def check_columns(record: Record, wanted: tuple[int, ...]) -> None:
+def check_columns(record: Record, declared_types: tuple[int, ...]) -> None:
     """Check that a record has the column types that the query declared. Raises: 42804."""
-    if record.types == wanted:
+    if record.types == declared_types:
         return
     noun = "attribute" if len(record) == 1 else "attributes"
-    detail = f"Returned row contains {len(record)} {noun}, but query expects {len(wanted)}."
-    if len(record) == len(wanted):
-        place = next(i for i in range(len(wanted)) if record.types[i] != wanted[i])
-        given, expected = types.format_type(record.types[place]), types.format_type(wanted[place])
-        detail = f"Returned type {given} at ordinal position {place + 1}, but query expects {expected}."
+    detail = f"Returned row contains {len(record)} {noun}, but query expects {len(declared_types)}."
+    if len(record) == len(declared_types):
+        position = next(i for i in range(len(declared_types)) if record.types[i] != declared_types[i])
+        actual, expected = types.format_type(record.types[position]), types.format_type(declared_types[position])
+        detail = f"Returned type {actual} at ordinal position {position + 1}, but query expects {expected}."
     raise other_row(detail)
 
 
@@ -323,6 +323,6 @@ def other_row(detail: str) -> QueryError:
 
 
 for _function in sorted(_FUNCTIONS):
-    implements(_function)(_without_columns(_function))
+    implements(_function)(_requiring_column_list(_function))
 for _function in sorted(POPULATING):
     implements(_function, context=True, typed=True)(populating(_function))

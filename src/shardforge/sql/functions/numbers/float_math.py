@@ -179,10 +179,10 @@ implements("dlog10")(_logarithm(math.log10))
 
 def _on_finite(function: Callable[[float], float]) -> Callable[[float], float]:
     """Wrap a function so that NaN is returned unchanged and infinity raises a domain error."""
-    return _within(function, -sys.float_info.max, sys.float_info.max)
+    return _with_domain(function, -sys.float_info.max, sys.float_info.max)
 
 
-def _within(function: Callable[[float], float], low: float, high: float) -> Callable[[float], float]:
+def _with_domain(function: Callable[[float], float], low: float, high: float) -> Callable[[float], float]:
     def compute(value: float) -> float:
         if math.isnan(value):
             return value
@@ -212,8 +212,8 @@ implements("dsin")(_on_finite(math.sin))
 implements("dcos")(_on_finite(math.cos))
 implements("dtan")(_on_finite(math.tan))
 implements("dcot")(_on_finite(_cotangent))
-implements("dasin")(_within(math.asin, -1, 1))
-implements("dacos")(_within(math.acos, -1, 1))
+implements("dasin")(_with_domain(math.asin, -1, 1))
+implements("dacos")(_with_domain(math.acos, -1, 1))
 implements("datan")(math.atan)
 implements("datan2")(math.atan2)
 implements("dsinh")(_saturating(math.sinh, lambda value: math.copysign(math.inf, value)))
@@ -286,7 +286,7 @@ _TAN_45 = _sind_first_quadrant(45.0) / _cosd_first_quadrant(45.0)
 _COT_45 = _cosd_first_quadrant(45.0) / _sind_first_quadrant(45.0)
 
 
-def _folded(value: float) -> tuple[float, int, int]:
+def _to_first_quadrant(value: float) -> tuple[float, int, int]:
     """Reduce an angle to the first quadrant, and return it with the signs of its sine and cosine."""
     angle = math.fmod(value, 360.0)
     sine = cosine = 1
@@ -303,7 +303,7 @@ def _folded(value: float) -> tuple[float, int, int]:
 @_on_finite
 def dsind(value: float) -> float:
     """Sine of degrees."""
-    angle, sine, _ = _folded(value)
+    angle, sine, _ = _to_first_quadrant(value)
     return sine * _sind_first_quadrant(angle)
 
 
@@ -311,7 +311,7 @@ def dsind(value: float) -> float:
 @_on_finite
 def dcosd(value: float) -> float:
     """Cosine of degrees."""
-    angle, _, cosine = _folded(value)
+    angle, _, cosine = _to_first_quadrant(value)
     return cosine * _cosd_first_quadrant(angle)
 
 
@@ -325,7 +325,7 @@ def _ratio(numerator: float, denominator: float) -> float:
 @_on_finite
 def dtand(value: float) -> float:
     """Tangent of degrees; a zero is never negative."""
-    angle, sine, cosine = _folded(value)
+    angle, sine, cosine = _to_first_quadrant(value)
     result = sine * cosine * (_ratio(_sind_first_quadrant(angle), _cosd_first_quadrant(angle)) / _TAN_45)
     return result or 0.0
 
@@ -334,7 +334,7 @@ def dtand(value: float) -> float:
 @_on_finite
 def dcotd(value: float) -> float:
     """Cotangent of degrees; a zero is never negative."""
-    angle, sine, cosine = _folded(value)
+    angle, sine, cosine = _to_first_quadrant(value)
     result = sine * cosine * (_ratio(_cosd_first_quadrant(angle), _sind_first_quadrant(angle)) / _COT_45)
     return result or 0.0
 
@@ -351,8 +351,8 @@ def _acosd_quadrant(x: float) -> float:
     return (math.acos(x) / _ACOS_HALF) * 60.0
 
 
-implements("dasind")(_within(lambda x: _asind_quadrant(x) if x >= 0 else -_asind_quadrant(-x), -1, 1))
-implements("dacosd")(_within(lambda x: _acosd_quadrant(x) if x >= 0 else 90.0 + _asind_quadrant(-x), -1, 1))
+implements("dasind")(_with_domain(lambda x: _asind_quadrant(x) if x >= 0 else -_asind_quadrant(-x), -1, 1))
+implements("dacosd")(_with_domain(lambda x: _acosd_quadrant(x) if x >= 0 else 90.0 + _asind_quadrant(-x), -1, 1))
 implements("datand")(lambda x: (math.atan(x) / _ATAN_1) * 45.0)
 implements("datan2d")(lambda y, x: (math.atan2(y, x) / _ATAN_1) * 45.0)
 
@@ -398,7 +398,7 @@ implements("derfc")(math.erfc)
 
 
 @cache
-def _of_c_library(name: str) -> Callable[[float], float]:
+def _c_library_function(name: str) -> Callable[[float], float]:
     """Load a function from the C library. Python's own gamma functions differ in the last digits."""
     return ctypes.PYFUNCTYPE(ctypes.c_double, ctypes.c_double)((name, ctypes.CDLL(getattr(math, "__file__", None))))
 
@@ -406,7 +406,7 @@ def _of_c_library(name: str) -> Callable[[float], float]:
 @implements("dgamma")
 def gamma(x: float) -> float:
     """The gamma function. Its poles count as overflows."""
-    result = _of_c_library("tgamma")(x)
+    result = _c_library_function("tgamma")(x)
     if x < math.inf and not math.isfinite(result):
         raise overflow()
     if result == 0:
@@ -417,7 +417,7 @@ def gamma(x: float) -> float:
 @implements("dlgamma")
 def lgamma(x: float) -> float:
     """The logarithm of the gamma function's absolute value."""
-    result = _of_c_library("lgamma")(x)
+    result = _c_library_function("lgamma")(x)
     if math.isfinite(x) and math.isinf(result):
         raise overflow()
     return result

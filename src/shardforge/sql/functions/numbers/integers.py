@@ -104,7 +104,7 @@ def _register_width(prefix: str, low: int, high: int, name: str) -> None:
     """Register the arithmetic of one integer type under its pg_proc names."""
     bits = high.bit_length() + 1
     wrap = 1 << bits
-    within = range_check(low, high, name)
+    check_range = range_check(low, high, name)
 
     def wrapped(value: int) -> int:
         value %= wrap
@@ -113,7 +113,7 @@ def _register_width(prefix: str, low: int, high: int, name: str) -> None:
     def divide(a: int, b: int) -> int:
         if b == 0:
             raise division_by_zero()
-        return within(a // b if (a >= 0) == (b > 0) else -(-a // b))
+        return check_range(a // b if (a >= 0) == (b > 0) else -(-a // b))
 
     def modulo(a: int, b: int) -> int:
         if b == 0:
@@ -122,20 +122,20 @@ def _register_width(prefix: str, low: int, high: int, name: str) -> None:
         return result if a >= 0 else -result
 
     def greatest_common_divisor(a: int, b: int) -> int:
-        return within(math.gcd(a, b))
+        return check_range(math.gcd(a, b))
 
     def least_common_multiple(a: int, b: int) -> int:
-        return within(math.lcm(a, b))
+        return check_range(math.lcm(a, b))
 
     shift_mask = 63 if bits == 64 else 31
     if prefix == "int2":
-        implements("int2pl")(lambda a, b: within(a + b))
-        implements("int2mi")(lambda a, b: within(a - b))
-        implements("int2mul")(lambda a, b: within(a * b))
+        implements("int2pl")(lambda a, b: check_range(a + b))
+        implements("int2mi")(lambda a, b: check_range(a - b))
+        implements("int2mul")(lambda a, b: check_range(a * b))
     implements(f"{prefix}div")(divide)
     implements(f"{prefix}mod")(modulo)
-    implements(f"{prefix}um")(lambda a: within(-a))
-    implements(f"{prefix}abs")(lambda a: within(abs(a)))
+    implements(f"{prefix}um")(lambda a: check_range(-a))
+    implements(f"{prefix}abs")(lambda a: check_range(abs(a)))
     implements(f"{prefix}up")(operator.pos)
     implements(f"{prefix}and")(operator.and_)
     implements(f"{prefix}or")(operator.or_)
@@ -146,7 +146,7 @@ def _register_width(prefix: str, low: int, high: int, name: str) -> None:
     if prefix != "int2":
         implements(f"{prefix}gcd")(greatest_common_divisor)
         implements(f"{prefix}lcm")(least_common_multiple)
-        implements(f"{prefix}inc")(lambda a: within(a + 1))
+        implements(f"{prefix}inc")(lambda a: check_range(a + 1))
     for mixed in {
         "int2": (),
         "int4": ("int24", "int42"),

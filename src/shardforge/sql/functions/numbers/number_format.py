@@ -260,8 +260,8 @@ class _Writer:
     def write(self) -> str:
         """Return the formatted text."""
         text = ""
-        for some in parts(self.picture.nodes):
-            for node, is_keyword in some:
+        for chunk in parts(self.picture.nodes):
+            for node, is_keyword in chunk:
                 if self.finished:
                     break
                 if is_keyword:
@@ -399,7 +399,7 @@ def _written(picture: Picture, digits: str) -> str:
     return _Writer(picture, number, spaces, sign).write()
 
 
-def _blanked(picture: Picture) -> str:
+def _overflow_text(picture: Picture) -> str:
     """Return the text that EEEE produces for NaN and infinity."""
     return " " + "#" * picture.pre + "." + "#" * (picture.post + 4)
 
@@ -423,7 +423,7 @@ def numeric_to_char(value: Decimal, form: str) -> str:
     if picture.roman:
         return _Writer(picture, roman(numeric_int4(value)), 0, "").write()
     if picture.exponent:
-        return _scientific(value, picture.post) if value.is_finite() else _blanked(picture)
+        return _scientific(value, picture.post) if value.is_finite() else _overflow_text(picture)
     if picture.shifted:
         value = numeric_mul(value, Decimal(10) ** picture.multi)
         picture = replace(picture, pre=picture.pre + picture.multi)
@@ -454,7 +454,7 @@ def _float_to_char(value: float, form: str, digits: int) -> str:
         return _Writer(picture, number, 0, "").write()
     if picture.exponent:
         if not math.isfinite(value):
-            return _blanked(picture)
+            return _overflow_text(picture)
         text = f"{value:+.{picture.post}e}"
         return text.replace("+", " ", 1) if text[0] == "+" else text
     if picture.shifted:

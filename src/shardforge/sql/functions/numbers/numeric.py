@@ -15,7 +15,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.functions.numbers.integers import division_by_zero, out_of_range
-from shardforge.sql.functions.numbers.numeric_steps import DIVIDED_AT_ONCE, divided, gcd, precision
+from shardforge.sql.functions.numbers.numeric_steps import DIVISION_STEP_DIGITS, divided, gcd, precision
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.numeric import (
@@ -60,7 +60,7 @@ def numeric_mul(a: Decimal, b: Decimal) -> Decimal:
     return checked(result)
 
 
-def _leading(value: Decimal) -> tuple[int, int]:
+def _leading_digit(value: Decimal) -> tuple[int, int]:
     """Weight and value of the first base-10000 digit; (0, 0) for zero."""
     if not value:
         return 0, 0
@@ -76,8 +76,8 @@ def _leading(value: Decimal) -> tuple[int, int]:
 
 def select_div_scale(a: Decimal, b: Decimal) -> int:
     """Choose a quotient's scale: at least 16 significant digits, and at least each operand's scale."""
-    weight_a, first_a = _leading(a)
-    weight_b, first_b = _leading(b)
+    weight_a, first_a = _leading_digit(a)
+    weight_b, first_b = _leading_digit(b)
     quotient_weight = weight_a - weight_b - (first_a <= first_b)
     scale = SIGNIFICANT_DIGITS_MIN - 4 * quotient_weight
     return min(max(scale, scale_of(a), scale_of(b), 0), DISPLAY_SCALE_MAX)
@@ -87,7 +87,7 @@ def divide_to_scale(a: Decimal, b: Decimal, scale: int) -> Decimal:
     """a / b rounded once to `scale` digits, ties away from zero. b is not zero."""
     digits = a.adjusted() - b.adjusted() + scale + 3
     # Truncating preserves the digit that decides the rounding, which avoids rounding twice.
-    if digits < DIVIDED_AT_ONCE and a.adjusted() < DIVIDED_AT_ONCE:
+    if digits < DIVISION_STEP_DIGITS and a.adjusted() < DIVISION_STEP_DIGITS:
         truncated = precision(max(digits, 3), ROUND_DOWN).divide(a, b)
     else:
         truncated = divided(a.scaleb(scale + 1, EXACT), b)[0].scaleb(-scale - 1, EXACT)
@@ -231,8 +231,8 @@ def numeric_min_scale(a: Decimal) -> int | None:
 @implements("numeric_trim_scale")
 def numeric_trim_scale(a: Decimal) -> Decimal:
     """The number without trailing zeros after the point."""
-    least = numeric_min_scale(a)
-    return a if least is None else rescaled(a, least)
+    min_scale = numeric_min_scale(a)
+    return a if min_scale is None else rescaled(a, min_scale)
 
 
 # ---------------------------------------------------------------- gcd, lcm, factorial and buckets

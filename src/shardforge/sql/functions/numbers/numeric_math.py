@@ -44,8 +44,8 @@ def _context(digits: int) -> Context:
     return steps.precision(max(digits, 1) + _GUARD_DIGITS)
 
 
-def _scale(wanted: int, *operands: Decimal) -> int:
-    return min(max(wanted, 0, *(scale_of(operand) for operand in operands)), DISPLAY_SCALE_MAX)
+def _scale(min_scale: int, *operands: Decimal) -> int:
+    return min(max(min_scale, 0, *(scale_of(operand) for operand in operands)), DISPLAY_SCALE_MAX)
 
 
 def ln_weight(value: Decimal) -> int:
@@ -74,8 +74,8 @@ def numeric_sqrt(value: Decimal) -> Decimal:
     if value.is_infinite():
         return value
     weight = value.adjusted() // 4 if value else 0
-    wanted = SIGNIFICANT_DIGITS_MIN - ((weight + 1) * 2 - 1)
-    return square_root(value, _scale(wanted, value))
+    min_scale = SIGNIFICANT_DIGITS_MIN - ((weight + 1) * 2 - 1)
+    return square_root(value, _scale(min_scale, value))
 
 
 def square_root(value: Decimal, scale: int) -> Decimal:
@@ -130,9 +130,9 @@ def numeric_log(base: Decimal, value: Decimal) -> Decimal:
         return NAN if value.is_infinite() else ZERO
     if value.is_infinite():
         return INFINITY
-    wanted = SIGNIFICANT_DIGITS_MIN - (ln_weight(value) - ln_weight(base))
-    scale = _scale(wanted, base, value)
-    context = _context(scale + max(-wanted, 0) + 2 * SIGNIFICANT_DIGITS_MIN)
+    min_scale = SIGNIFICANT_DIGITS_MIN - (ln_weight(value) - ln_weight(base))
+    scale = _scale(min_scale, base, value)
+    context = _context(scale + max(-min_scale, 0) + 2 * SIGNIFICANT_DIGITS_MIN)
     denominator = steps.ln(context, base)
     if not denominator:
         raise division_by_zero()
@@ -163,8 +163,8 @@ def _power_special(base: Decimal, exponent: Decimal) -> Decimal:
         return ZERO
     if base > 0:
         return INFINITY
-    whole = exponent == exponent.to_integral_value()
-    if not whole:
+    is_integer = exponent == exponent.to_integral_value()
+    if not is_integer:
         raise _complex_result()
     return -INFINITY if EXACT.remainder(exponent, 2) else INFINITY
 
@@ -180,10 +180,10 @@ def numeric_power(base: Decimal, exponent: Decimal) -> Decimal:
         return _power_special(base, exponent)
     if base == 0 and exponent < 0:
         raise QueryError("zero raised to a negative power is undefined", "2201F")
-    whole = exponent.adjusted() < 20 and exponent == exponent.to_integral_value()
-    if base < 0 and not whole and exponent != exponent.to_integral_value():
+    is_integer = exponent.adjusted() < 20 and exponent == exponent.to_integral_value()
+    if base < 0 and not is_integer and exponent != exponent.to_integral_value():
         raise _complex_result()
-    if whole and -(2**31) <= exponent < 2**31:
+    if is_integer and -(2**31) <= exponent < 2**31:
         return _integer_power(base, int(exponent))
     return _real_power(base, exponent)
 

@@ -16,9 +16,9 @@ from typing import Final
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.numeric import EXACT
 
-DIVIDED_AT_ONCE: Final = 1000
+DIVISION_STEP_DIGITS: Final = 1000
 """The number of quotient digits computed per step."""
-COMPUTED_AT_ONCE: Final = 200
+DIRECT_DIGITS_MAX: Final = 200
 """Up to this many digits, `decimal` computes a root, a power or a logarithm in about a millisecond."""
 _LEADING_DIGITS: Final = 300
 """The approximate number of digits by which one step of `gcd` shortens its operands."""
@@ -39,18 +39,18 @@ def precision(digits: int, rounding: str = ROUND_HALF_EVEN) -> Context:
 
 def divided(a: Decimal, b: Decimal) -> tuple[Decimal, Decimal]:
     """Return the quotient truncated toward zero, and the remainder with the sign of `a`. `b` must not be zero."""
-    if a.adjusted() < DIVIDED_AT_ONCE and b.adjusted() > -DIVIDED_AT_ONCE:
+    if a.adjusted() < DIVISION_STEP_DIGITS and b.adjusted() > -DIVISION_STEP_DIGITS:
         return EXACT.divmod(a, b)
-    down = precision(DIVIDED_AT_ONCE, ROUND_DOWN)
-    quotient, rest, divisor = Decimal(0), a.copy_abs(), b.copy_abs()
-    leading = precision(DIVIDED_AT_ONCE, ROUND_UP).plus(divisor)
-    while rest >= divisor:
+    down = precision(DIVISION_STEP_DIGITS, ROUND_DOWN)
+    quotient, remainder, divisor = Decimal(0), a.copy_abs(), b.copy_abs()
+    leading = precision(DIVISION_STEP_DIGITS, ROUND_UP).plus(divisor)
+    while remainder >= divisor:
         # The estimate is never too large, so the remainder never becomes negative.
-        times = max(down.to_integral_value(down.divide(down.plus(rest), leading)), Decimal(1))
-        rest = EXACT.subtract(rest, EXACT.multiply(times, divisor))
-        quotient = EXACT.add(quotient, times)
+        partial_quotient = max(down.to_integral_value(down.divide(down.plus(remainder), leading)), Decimal(1))
+        remainder = EXACT.subtract(remainder, EXACT.multiply(partial_quotient, divisor))
+        quotient = EXACT.add(quotient, partial_quotient)
         yield_point()
-    return quotient if a.is_signed() == b.is_signed() else quotient.copy_negate(), rest.copy_sign(a)
+    return quotient if a.is_signed() == b.is_signed() else quotient.copy_negate(), remainder.copy_sign(a)
 
 
 def gcd(a: Decimal, b: Decimal) -> Decimal:
@@ -77,10 +77,10 @@ def _cofactors(x: int, y: int) -> tuple[int, int, int, int]:
     Its determinant is ±1, so applying it preserves the gcd of any pair.
     """
     p, q, r, s = 1, 0, 0, 1
-    least = 10**_LEADING_DIGITS
-    while y > least:
-        times, rest = divmod(x, y)
-        x, y, p, q, r, s = y, rest, r, s, p - times * r, q - times * s
+    threshold = 10**_LEADING_DIGITS
+    while y > threshold:
+        quotient, remainder = divmod(x, y)
+        x, y, p, q, r, s = y, remainder, r, s, p - quotient * r, q - quotient * s
     return p, q, r, s
 
 
@@ -88,7 +88,7 @@ def _cofactors(x: int, y: int) -> tuple[int, int, int, int]:
 
 
 def _is_short(context: Context, value: Decimal) -> bool:
-    return context.prec <= COMPUTED_AT_ONCE and len(str(value)) <= COMPUTED_AT_ONCE
+    return context.prec <= DIRECT_DIGITS_MAX and len(str(value)) <= DIRECT_DIGITS_MAX
 
 
 def sqrt(context: Context, value: Decimal) -> Decimal:

@@ -63,13 +63,13 @@ def random_numeric(context: EvalContext, low: Decimal, high: Decimal) -> Decimal
     return EXACT.add(low, Decimal(f"{steps}E-{len(fraction)}"))
 
 
-def _digits_up_to(random: Random, most: str) -> str:
-    """Return the digits of a uniformly distributed integer from 0 to `most`."""
-    head = most[:_DIGITS_AT_ONCE]
+def _digits_up_to(random: Random, maximum: str) -> str:
+    """Return the digits of a uniformly distributed integer from 0 to `maximum`."""
+    head = maximum[:_DIGITS_AT_ONCE]
     while True:
         drawn = str(random.randint(0, int(head))).zfill(len(head))
-        while count := min(len(most) - len(drawn), _DIGITS_AT_ONCE):
+        while count := min(len(maximum) - len(drawn), _DIGITS_AT_ONCE):
             drawn += str(random.randrange(10**count)).zfill(count)
             yield_point()
-        if drawn <= most:
+        if drawn <= maximum:
             return drawn

@@ -31,7 +31,7 @@ LONG_SOURCE: Final = 2_000
 """Longer patterns are compiled on a thread. Python compiles this many characters in about 2 ms."""
 MEMORY_MAX: Final = 4 << 20
 """The memory limit of one expression's automaton. Beyond it RE2 still works, only slower."""
-_NOWHERE: Final = (-1, -1)
+_NO_MATCH: Final = (-1, -1)
 _CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
 """The UTF-8 continuation bytes."""
 
@@ -79,7 +79,7 @@ class Match:
 
 
 NEAR: Final = 1_000
-PLACES_KEPT: Final = 4
+POSITIONS_CACHED: Final = 4
 """The number of positions that a `Subject` caches.
 
 Several are needed, because locating a group alternates between a match's start, middle and end.
@@ -106,34 +106,34 @@ class Subject:
         """Convert a character offset to a byte offset."""
         if len(self.data) == len(self.text):
             return character
-        place = self._near(character, 0)
-        pieces = _between(self.text, *sorted((place[0], character)))
+        position = self._nearest_position(character, 0)
+        pieces = _between(self.text, *sorted((position[0], character)))
         distance = sum(len(piece.encode("utf-8", "surrogatepass")) for piece in pieces)
-        place[:] = character, place[1] + (distance if character > place[0] else -distance)
-        return place[1]
+        position[:] = character, position[1] + (distance if character > position[0] else -distance)
+        return position[1]
 
     def character(self, byte: int) -> int:
         """Convert a byte offset to a character offset."""
         if len(self.data) == len(self.text) or byte < 0:
             return byte
-        place = self._near(byte, 1)
-        pieces = _between(self.data, *sorted((place[1], byte)))
+        position = self._nearest_position(byte, 1)
+        pieces = _between(self.data, *sorted((position[1], byte)))
         distance = sum(len(piece.translate(None, _CONTINUATIONS)) for piece in pieces)
-        place[:] = place[0] + (distance if byte > place[1] else -distance), byte
-        return place[0]
+        position[:] = position[0] + (distance if byte > position[1] else -distance), byte
+        return position[0]
 
-    def _near(self, wanted: int, unit: int) -> list[int]:
+    def _nearest_position(self, wanted: int, unit: int) -> list[int]:
         """Return the cached position nearest to `wanted`, which the caller then moves to `wanted`.
 
         `unit` is 0 for a character offset and 1 for a byte offset. If the nearest position is more than `NEAR` away, a
         copy is added to the cache and returned, so that the original stays cached.
         """
-        places = self._places
-        place = places[0] if len(places) == 1 else min(places, key=lambda known: abs(known[unit] - wanted))
-        if abs(place[unit] - wanted) > NEAR:
-            place = place.copy()
-            self._places = [place, *places[: PLACES_KEPT - 1]]
-        return place
+        positions = self._places
+        position = positions[0] if len(positions) == 1 else min(positions, key=lambda known: abs(known[unit] - wanted))
+        if abs(position[unit] - wanted) > NEAR:
+            position = position.copy()
+            self._places = [position, *positions[: POSITIONS_CACHED - 1]]
+        return position
 
 
 def _between[AnyStr: (bytes, str)](value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
@@ -195,7 +195,7 @@ class Linear:
     def holds(self, text: str) -> bool:
         """Whether there is a match."""
         subject = Subject(text)
-        return _asked(self._longest, re2._Anchor.UNANCHORED, subject, 0, len(subject.data))[0] != _NOWHERE
+        return _asked(self._longest, re2._Anchor.UNANCHORED, subject, 0, len(subject.data))[0] != _NO_MATCH
 
     def search(self, subject: Subject, start: int, *, longest: bool) -> Span | None:
         """Return the span of the leftmost match at or after `start`, or None.
@@ -203,7 +203,7 @@ class Linear:
         Of the matches that begin there, it is the longest if `longest` is set, and otherwise the shortest.
         """
         found = _asked(self._longest, re2._Anchor.UNANCHORED, subject, subject.byte(start), len(subject.data))[0]
-        if found == _NOWHERE:
+        if found == _NO_MATCH:
             return None
         end = found[1] if longest else self._first_end(subject, *found)
         return subject.character(found[0]), subject.character(end)
@@ -216,7 +216,7 @@ class Linear:
     def fits(self, subject: Subject, begin: int, end: int) -> bool:
         """Whether the expression matches the whole text between two positions."""
         found = _asked(self._longest, re2._Anchor.ANCHOR_BOTH, subject, subject.byte(begin), subject.byte(end))
-        return found[0] != _NOWHERE
+        return found[0] != _NO_MATCH
 
     def longest(self, subject: Subject, begin: int, limit: int) -> int:
         """Return the end of the longest match that starts at `begin` and ends by `limit`, or -1."""
@@ -237,7 +237,7 @@ class Linear:
         return high
 
     def _ends(self, subject: Subject, begin: int, limit: int) -> bool:
-        return _asked(self._longest, re2._Anchor.ANCHOR_START, subject, begin, limit)[0] != _NOWHERE
+        return _asked(self._longest, re2._Anchor.ANCHOR_START, subject, begin, limit)[0] != _NO_MATCH
 
 
 def _asked(match: Callable[..., list[Span]], anchor: Any, subject: Subject, start: int, end: int) -> list[Span]:
@@ -264,19 +264,19 @@ class Backtracking:
 
     def holds(self, text: str) -> bool:
         """Whether there is a match."""
-        return _limited(self._first.search, text) is not None
+        return _with_timeout(self._first.search, text) is not None
 
     def search(self, text: str, start: int, *, longest: bool) -> list[Span] | None:
         """Return the spans of the leftmost match at or after `start` and of its groups, or None.
 
         Of the matches that begin there, it is the longest if `longest` is set, and otherwise the first one found.
         """
-        found = _limited((self._longest if longest else self._first).search, text, start)
+        found = _with_timeout((self._longest if longest else self._first).search, text, start)
         return None if found is None else list(found.regs)
 
     def end_from(self, text: str, place: int) -> int:
         """Return the end of a match that starts at `place`, or -1."""
-        found = _limited(self._first.match, text, place)
+        found = _with_timeout(self._first.match, text, place)
         return -1 if found is None else int(found.end())
 
 
@@ -289,7 +289,7 @@ def too_complex() -> QueryError:
     )
 
 
-def _limited(method: Callable[..., Any], *args: Any) -> Any:
+def _with_timeout(method: Callable[..., Any], *args: Any) -> Any:
     """Call a method of `regex` with a timeout. Raises: 54001."""
     try:
         return patiently(method, *args, seconds_max=SECONDS_MAX)

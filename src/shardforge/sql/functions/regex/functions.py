@@ -68,7 +68,7 @@ def _without_global(flags: str, function: str) -> str:
     return flags
 
 
-def _positive(value: int, name: str) -> None:
+def _require_positive(value: int, name: str) -> None:
     if value <= 0:
         raise QueryError(f'invalid value for parameter "{name}": {value}', "22023")
 
@@ -108,7 +108,7 @@ def regexp_like(text: str, pattern: str, flags: str = "") -> bool:
 @matching("regexp_count", "regexp_count_no_flags", "regexp_count_no_start")
 def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
     """The number of matches."""
-    _positive(start, "start")
+    _require_positive(start, "start")
     regex = compile_regex(pattern, _without_global(flags, "regexp_count()"))
     return sum(1 for _ in regex.matches(text, start - 1))
 
@@ -141,8 +141,8 @@ def regexp_instr(
     group: int = 0,
 ) -> int:
     """Return the position of the n-th match or its submatch, or the position after it. 0 if there is none."""
-    _positive(start, "start")
-    _positive(n, "n")
+    _require_positive(start, "start")
+    _require_positive(n, "n")
     if endoption not in (0, 1):
         raise QueryError(f'invalid value for parameter "endoption": {endoption}', "22023")
     if group < 0:
@@ -161,8 +161,8 @@ def regexp_instr(
 )
 def regexp_substr(text: str, pattern: str, start: int = 1, n: int = 1, flags: str = "", group: int = 0) -> str | None:
     """The n-th match, or its submatch."""
-    _positive(start, "start")
-    _positive(n, "n")
+    _require_positive(start, "start")
+    _require_positive(n, "n")
     if group < 0:
         raise QueryError(f'invalid value for parameter "subexpr": {group}', "22023")
     regex = compile_regex(pattern, _without_global(flags, "regexp_substr()"))
@@ -197,18 +197,18 @@ _REFERENCES: Final[dict[str, str | int]] = {"&": 0, "\\": "\\", **{str(n): n for
 
 def _parts(replacement: str) -> Iterator[str | int]:
     """Split a replacement into literal strings and submatch numbers. 0 is the whole match."""
-    done = at = 0
+    consumed = at = 0
     while (at := replacement.find("\\", at)) >= 0:
-        meant = _REFERENCES.get(replacement[at + 1 : at + 2])
-        if meant is not None:
-            if done < at:
-                yield replacement[done:at]
-            yield meant
-            done = at + 2
+        reference = _REFERENCES.get(replacement[at + 1 : at + 2])
+        if reference is not None:
+            if consumed < at:
+                yield replacement[consumed:at]
+            yield reference
+            consumed = at + 2
         at += 2
         yield_point()
-    if done < len(replacement):
-        yield replacement[done:]
+    if consumed < len(replacement):
+        yield replacement[consumed:]
 
 
 @lru_cache(maxsize=64)
@@ -221,20 +221,20 @@ def _template(replacement: str) -> tuple[Sequence[str | int], bool]:
 def _replaced(text: str, regex: Regex, replacement: str, start: int, n: int) -> Iterator[str]:
     """The pieces of the text with the n-th match replaced, or every one when n is 0."""
     template, captures = _template(replacement) if "\\" in replacement else ((replacement,), False)
-    done = 0
+    consumed = 0
     for count, found in enumerate(regex.matches(text, start, captures=captures), 1):
         if n and count < n:
             continue
-        yield text[done : found.start()]
+        yield text[consumed : found.start()]
         for part in template:
             if isinstance(part, str):
                 yield part
             elif part <= regex.groups:
                 yield found[part] or ""
-        done = found.end()
+        consumed = found.end()
         if n:
             break
-    yield text[done:]
+    yield text[consumed:]
 
 
 @matching("textregexreplace", "textregexreplace_noopt")
@@ -260,7 +260,7 @@ def textregexreplace_extended(
     text: str, pattern: str, replacement: str, start: int = 1, n: int | None = None, flags: str = ""
 ) -> str:
     """regexp_replace from `start`: replace the n-th match, or all if n is 0. Without n, the flags decide."""
-    _positive(start, "start")
+    _require_positive(start, "start")
     if n is not None and n < 0:
         raise QueryError(f'invalid value for parameter "n": {n}', "22023")
     regex = compile_regex(pattern, sliced.replaced(flags, "g", ""))
@@ -286,12 +286,12 @@ def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> Array:
 
 
 def _split(regex: Regex, text: str) -> Iterator[str]:
-    done = 0
+    consumed = 0
     for found in regex.matches(text):
         begin, end = found.span()
         # Ignore empty matches at either end of the text and immediately after the previous match.
-        if begin == end and (begin >= len(text) or end <= done):
+        if begin == end and (begin >= len(text) or end <= consumed):
             continue
-        yield text[done:begin]
-        done = end
-    yield text[done:]
+        yield text[consumed:begin]
+        consumed = end
+    yield text[consumed:]

@@ -34,7 +34,7 @@ from shardforge.sql.types.regex_parser import LONGER, SHORTER, Branches, Part
 
 STEPS_MAX: Final = 10_000_000
 """The maximum number of steps (matcher calls) spent on dissecting one match."""
-_CHARACTERS_A_STEP: Final = 500
+_CHARACTERS_PER_STEP: Final = 500
 """Scanning this many characters counts as one step, because it takes RE2 as long as the overhead of one call."""
 
 MIXED, _GROUP, _REFERENCE = 4, 8, 16
@@ -82,12 +82,12 @@ def _bounds(part: Part) -> str:
     return "" if part.low == part.high == 1 else f"{{{part.low},{'' if part.high is None else part.high}}}"
 
 
-def _up(flags: int) -> int:
+def _propagated_flags(flags: int) -> int:
     return flags & ~_PREFERENCE | (MIXED if flags & _PREFERENCE == _PREFERENCE else 0)
 
 
 def _combined(first: int, second: int) -> int:
-    return _up(first | second) | (first & _PREFERENCE or second & _PREFERENCE)
+    return _propagated_flags(first | second) | (first & _PREFERENCE or second & _PREFERENCE)
 
 
 def _times(atom: Tree, low: int, high: int | None) -> tuple[Part, ...]:
@@ -96,14 +96,14 @@ def _times(atom: Tree, low: int, high: int | None) -> tuple[Part, ...]:
 
 def tree_of(branches: Branches) -> Tree:
     """Build the tree for the branches of an expression or group."""
-    made = [_branch(branch) for branch in each(branches)]
-    if len(made) == 1:
-        return made[0]
+    subtrees = [_branch(branch) for branch in each(branches)]
+    if len(subtrees) == 1:
+        return subtrees[0]
     flags = LONGER
-    for branch in each(made):
-        flags |= _up(flags | branch.flags)
-    parts = (Part("", branches=tuple(branch.parts for branch in each(made))),)
-    return Tree("|", parts, flags, tuple(made)) if _up(flags) else Tree("", parts, flags)
+    for branch in each(subtrees):
+        flags |= _propagated_flags(flags | branch.flags)
+    parts = (Part("", branches=tuple(branch.parts for branch in each(subtrees))),)
+    return Tree("|", parts, flags, tuple(subtrees)) if _propagated_flags(flags) else Tree("", parts, flags)
 
 
 def has_uncertain_reference(branches: Branches) -> bool:
@@ -180,23 +180,23 @@ def _branch(parts: tuple[Part, ...]) -> Tree:
         if part.high == 0:
             continue
         atom = _atom(part)
-        if not _up(preferred | part.prefers | atom.flags):
+        if not _propagated_flags(preferred | part.prefers | atom.flags):
             plain += _times(atom, part.low, part.high)
             preferred |= part.prefers | atom.flags
             continue
         before, middle = Tree("", tuple(plain), preferred), _repeated(atom, part)
         if at + 1 == len(parts):
-            return _neighbours(before, middle) if plain else middle
+            return _concatenated(before, middle) if plain else middle
         rest = _branch(parts[at + 1 :])
         flags = _combined(part.prefers, atom.flags)
         flags |= _combined(flags, rest.flags)
         if not plain:
             return Tree(".", middle.parts + rest.parts, _combined(0, flags), (middle, rest))
-        if not (middle.kind or rest.kind or _up(middle.flags | rest.flags)):
+        if not (middle.kind or rest.kind or _propagated_flags(middle.flags | rest.flags)):
             last = Tree("", middle.parts + rest.parts, _combined(middle.flags, rest.flags))
         else:
             last = Tree(".", middle.parts + rest.parts, flags, (middle, rest))
-        return _neighbours(before, last)
+        return _concatenated(before, last)
     return Tree("", tuple(plain), preferred)
 
 
@@ -211,7 +211,7 @@ def _atom(part: Part) -> Tree:
     return replace(atom, flags=atom.flags | _GROUP, group=part.group)
 
 
-def _neighbours(left: Tree, right: Tree) -> Tree:
+def _concatenated(left: Tree, right: Tree) -> Tree:
     flags = left.flags | _combined(left.flags, right.flags)
     return Tree(".", left.parts + right.parts, flags, (left, right))
 
@@ -279,10 +279,10 @@ class Dissection:
             case "*":
                 return self._repeats(tree, begin, end)
             case "\\":
-                return self._is_copy(tree.quantified, begin, end)
+                return self._matches_backreference(tree.quantified, begin, end)
         return True
 
-    def _is_copy(self, reference: Part, begin: int, end: int) -> bool:
+    def _matches_backreference(self, reference: Part, begin: int, end: int) -> bool:
         first, last = self._spans[reference.reference]
         if first == last:
             return first >= 0 and begin == end
@@ -308,25 +308,25 @@ class Dissection:
         tried: set[tuple[int, int]] = set()
         begins, open_ends = [begin], [self.ends(atom, begin, end)]
         while begins:
-            place, count = next(open_ends[-1], None), len(begins)
-            if place is None:
+            position, count = next(open_ends[-1], None), len(begins)
+            if position is None:
                 open_ends.pop()
                 begins.pop()
                 continue
-            done = place == end and count >= low
+            done = position == end and count >= low
             # If the quantifier has bounds, the iteration count is part of the state.
-            state = (place, min(count, low) if high is None else count)
-            moves = place > begins[-1] or count < low
+            state = (position, min(count, low) if high is None else count)
+            moves = position > begins[-1] or count < low
             if not done and (not moves or state in tried or count == high):
                 continue
             self._spans = before.copy()
-            if (done or atom.flags & _REFERENCE) and not self._holds(atom, begins[-1], place):
+            if (done or atom.flags & _REFERENCE) and not self._holds(atom, begins[-1], position):
                 continue
             if done:
                 return True
             tried.add(state)
-            begins.append(place)
-            open_ends.append(self.ends(atom, place, end))
+            begins.append(position)
+            open_ends.append(self.ends(atom, position, end))
         return False
 
     # ---------------------------------------------------------------- matching subexpressions
@@ -339,46 +339,46 @@ class Dissection:
     def _fits(self, tree: Tree, begin: int, end: int) -> bool:
         self._spend(1)
         if tree.linear is None:
-            return end in self._reached(tree.parts, {begin}, end)
+            return end in self._possible_ends(tree.parts, {begin}, end)
         return tree.linear.fits(self._subject, begin, end)
 
     def ends(self, tree: Tree, begin: int, limit: int) -> Iterator[int]:
         """Yield the positions up to `limit` at which a match of `tree` from `begin` can end, in order of preference."""
         if tree.linear is None:
-            yield from sorted(self._reached(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
+            yield from sorted(self._possible_ends(tree.parts, {begin}, limit), reverse=not tree.flags & SHORTER)
             return
-        place = tree.linear.longest(self._subject, begin, limit)
+        position = tree.linear.longest(self._subject, begin, limit)
         if tree.flags & SHORTER:
-            for end in range(begin, place + 1):
-                self._spend((end - begin) // _CHARACTERS_A_STEP)
+            for end in range(begin, position + 1):
+                self._spend((end - begin) // _CHARACTERS_PER_STEP)
                 if self._fits(tree, begin, end):
                     yield end
             return
-        while place >= begin:
-            self._spend(1 + (place - begin) // _CHARACTERS_A_STEP)
-            yield place
-            place = tree.linear.longest(self._subject, begin, place - 1) if place > begin else -1
+        while position >= begin:
+            self._spend(1 + (position - begin) // _CHARACTERS_PER_STEP)
+            yield position
+            position = tree.linear.longest(self._subject, begin, position - 1) if position > begin else -1
 
-    def _reached(self, parts: tuple[Part, ...], places: set[int], limit: int) -> set[int]:
-        """Return the possible ends of a sequence of parts that starts at any position in `places`.
+    def _possible_ends(self, parts: tuple[Part, ...], positions: set[int], limit: int) -> set[int]:
+        """Return the possible ends of a sequence of parts that starts at any position in `positions`.
 
         This tracks all alternatives at once, and is used for parts that RE2 does not support. The `regex` library
         cannot be used, because limiting where its match ends would also hide the text after that position.
         """
         for part in parts:
             for _ in range(part.low):
-                places = self._after(part, places, limit)
-            newest, places, count = places, set(places), part.low
-            while newest and count != part.high:
-                newest = self._after(part, newest, limit) - places
-                places |= newest
+                positions = self._atom_ends(part, positions, limit)
+            frontier, positions, count = positions, set(positions), part.low
+            while frontier and count != part.high:
+                frontier = self._atom_ends(part, frontier, limit) - positions
+                positions |= frontier
                 count += 1
-        return places
+        return positions
 
-    def _after(self, part: Part, places: set[int], limit: int) -> set[int]:
-        """Return the possible ends of an atom that starts at any position in `places`."""
-        self._spend(1 + len(places))
+    def _atom_ends(self, part: Part, positions: set[int], limit: int) -> set[int]:
+        """Return the possible ends of an atom that starts at any position in `positions`."""
+        self._spend(1 + len(positions))
         if part.branches:
-            return set().union(*(self._reached(branch, places, limit) for branch in part.branches))
-        ends = (_single(part.text).end_from(self._subject.text, place) for place in places)
+            return set().union(*(self._possible_ends(branch, positions, limit) for branch in part.branches))
+        ends = (_single(part.text).end_from(self._subject.text, position) for position in positions)
         return {end for end in ends if 0 <= end <= limit}

@@ -103,7 +103,7 @@ class Regex:
 
         After an empty match, the search continues one character later. Raises: 54001.
         """
-        search = self._searching(text, captures=captures and self.groups > 0)
+        search = self._searcher(text, captures=captures and self.groups > 0)
         at = start
         while at <= len(text):
             found = search(at)
@@ -113,15 +113,15 @@ class Regex:
             yield found
             at = end if end > begin else end + 1
 
-    def _searching(self, text: str, *, captures: bool) -> Callable[[int], Found | None]:
-        seen = self._translated(text)
+    def _searcher(self, text: str, *, captures: bool) -> Callable[[int], Found | None]:
+        translated = self._translated(text)
         spans_from: Callable[[int], list[Span] | None]
         if self._direct and self.quick and len(text) <= SHORT and not (captures and self._ambiguous):
-            if seen is text:
+            if translated is text:
                 return partial(self._for_short_texts.search, text)
-            spans_from = partial(self._spans_in_short_text, seen)
+            spans_from = partial(self._spans_in_short_text, translated)
         else:
-            spans_from = partial(self._spans, Subject(seen), captures=captures)
+            spans_from = partial(self._spans, Subject(translated), captures=captures)
         return lambda start: None if (spans := spans_from(start)) is None else Match(text, spans)
 
     def _spans_in_short_text(self, text: str, start: int) -> list[Span] | None:
@@ -146,7 +146,7 @@ class Regex:
         (begin, end), dissection = spans[0], Dissection(subject, self.groups)
         ends = (end,) if has_extent else dissection.ends(self._tree, begin, end)
         # PostgreSQL's rules do not try every assignment that satisfies backreferences. Fall back to the match found.
-        return next(filter(None, (dissection.spans(self._tree, begin, place) for place in ends)), spans)
+        return next(filter(None, (dissection.spans(self._tree, begin, match_end) for match_end in ends)), spans)
 
     def _dissected(self, subject: Subject, start: int) -> list[Span] | None:
         """Return the first match at or after `start` whose backreferences hold under PostgreSQL's rules."""

@@ -26,13 +26,13 @@ from shardforge.sql.types import encodings
 from shardforge.sql.types.binary import decode_escaped, decode_hex, encode_escaped, encode_hex
 from shardforge.sql.types.registry import send_function, supported
 
-DIGESTED_AT_ONCE = 1_000_000
+INLINE_HASH_BYTES_MAX = 1_000_000
 """Inputs of more bytes than this (about 2 ms of work) are hashed on a thread."""
 
 
 def digested(make: Callable[[bytes], Any], data: bytes) -> Any:
     """Call `make(data)`, on a thread for large data. `make` is from hashlib or zlib, which release the GIL."""
-    return make(data) if len(data) <= DIGESTED_AT_ONCE else on_thread(make, data)
+    return make(data) if len(data) <= INLINE_HASH_BYTES_MAX else on_thread(make, data)
 
 
 def _digest(name: str, data: bytes) -> Any:
@@ -44,7 +44,7 @@ implements("md5_bytea")(lambda data: _digest("md5", data).hexdigest())
 for _name in ("sha224", "sha256", "sha384", "sha512"):
     implements(f"{_name}_bytea")(lambda data, name=_name: _digest(name, data).digest())
 implements("crc32_bytea")(lambda data: digested(zlib.crc32, data))
-implements("crc32c_bytea")(lambda data: reduce(google_crc32c.extend, sliced.slices(data, DIGESTED_AT_ONCE), 0))
+implements("crc32c_bytea")(lambda data: reduce(google_crc32c.extend, sliced.slices(data, INLINE_HASH_BYTES_MAX), 0))
 
 
 # ---------------------------------------------------------------- encode, decode
@@ -70,19 +70,19 @@ _BASE64 = {char: code for code, char in enumerate("ABCDEFGHIJKLMNOPQRSTUVWXYZabc
 def decode_base64(text: str) -> bytes:
     """Decode base64, ignoring white space. Raises: 22023."""
     found: list[bytes] = []
-    rest, kept = "", 3
+    leftover, group_bytes = "", 3
     for piece in sliced.slices(text, sliced.STRETCH):
-        symbols = rest + piece.translate(_WITHOUT_BLANKS)
-        plain = _SYMBOLS.match(symbols).end() // 4 * 4 if kept == 3 else 0  # type: ignore[union-attr]
+        symbols = leftover + piece.translate(_WITHOUT_BLANKS)
+        plain = _SYMBOLS.match(symbols).end() // 4 * 4 if group_bytes == 3 else 0  # type: ignore[union-attr]
         whole = len(symbols) // 4 * 4
         data = base64.b64decode(symbols[:plain])
         for at in range(plain, whole, 4):
-            group, kept = _padded_group(symbols[at : at + 4], kept)
-            data += group.to_bytes(3, "big")[:kept]
+            group, group_bytes = _padded_group(symbols[at : at + 4], group_bytes)
+            data += group.to_bytes(3, "big")[:group_bytes]
         found.append(data)
-        rest = symbols[whole:]
-    if rest:
-        _padded_group(rest, kept)
+        leftover = symbols[whole:]
+    if leftover:
+        _padded_group(leftover, group_bytes)
         raise QueryError(
             "invalid base64 end sequence",
             "22023",
@@ -91,22 +91,22 @@ def decode_base64(text: str) -> bytes:
     return sliced.joined(found)
 
 
-def _padded_group(symbols: str, kept: int) -> tuple[int, int]:
-    """Decode up to four base64 symbols. Returns their bits and the new value of `kept`.
+def _padded_group(symbols: str, group_bytes: int) -> tuple[int, int]:
+    """Decode up to four base64 symbols. Returns their bits and the new value of `group_bytes`.
 
-    `kept` is the number of bytes that a group decodes to. It is 3 until the first "=", which lowers it to 1 or 2 for
-    this group and all later ones.
+    `group_bytes` is the number of bytes that a group decodes to. It is 3 until the first "=", which lowers it to 1 or 2
+    for this group and all later ones.
     """
     bits = 0
     for position, char in enumerate(symbols):
-        if char == "=" and kept == 3:
+        if char == "=" and group_bytes == 3:
             if position < 2:
                 raise QueryError('unexpected "=" while decoding base64 sequence', "22023")
-            kept = position - 1
+            group_bytes = position - 1
         if char != "=" and char not in _BASE64:
             raise QueryError(f'invalid symbol "{char}" found while decoding base64 sequence', "22023")
         bits = bits << 6 | _BASE64.get(char, 0)
-    return bits, kept
+    return bits, group_bytes
 
 
 _ESCAPES = {0x5C: "\\\\"} | {byte: f"\\{byte:03o}" for byte in (0, *range(128, 256))}

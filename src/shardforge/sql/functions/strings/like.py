@@ -41,7 +41,7 @@ def like_matcher(pattern: str) -> Matcher:
     signs.
     """
     if len(pattern) - len(sliced.right_stripped(pattern, "\\")) & 1:
-        return _unfinished(pattern[: len(pattern) - 1])
+        return _trailing_escape_matcher(pattern[: len(pattern) - 1])
     pieces = Pile([_Piece()])
     for part in _PARTS.finditer(pattern):
         yield_point()
@@ -53,10 +53,10 @@ def like_matcher(pattern: str) -> Matcher:
     head, tail = pieces[0], pieces[-1]
     inner = Pile(piece for piece in each(pieces) if piece.length and piece is not head and piece is not tail)
     if not all(piece.literal for piece in each(pieces)):
-        return head.expression().fullmatch if len(pieces) == 1 else _with_any(head, inner, tail)
+        return head.expression().fullmatch if len(pieces) == 1 else _wildcard_matcher(head, inner, tail)
     if len(pieces) == 1:
         return partial(operator.eq, head.text)
-    return _with_literals(head.text, frozen(piece.text for piece in each(inner)), tail.text)
+    return _literal_matcher(head.text, frozen(piece.text for piece in each(inner)), tail.text)
 
 
 class _Piece:
@@ -105,7 +105,7 @@ class _Piece:
         return in_steps
 
 
-def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
+def _literal_matcher(head: str, inner: Sequence[str], tail: str) -> Matcher:
     """The matcher of `head%inner%...%tail`."""
     if not inner and not head:
         return lambda text: text.endswith(tail)
@@ -130,7 +130,7 @@ def _with_literals(head: str, inner: Sequence[str], tail: str) -> Matcher:
     return match
 
 
-def _with_any(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
+def _wildcard_matcher(head: _Piece, inner: list[_Piece], tail: _Piece) -> Matcher:
     """The matcher for a pattern in which some piece has a _."""
     begins, ends = head.expression().match, tail.expression().match
     searches = frozen(piece.search() for piece in each(inner))
@@ -185,7 +185,7 @@ def _ends(text: str, starts: Collection[int], wanted: bytes, key: Callable[[str]
                 yield end
 
 
-def _unfinished(pattern: str) -> Matcher:
+def _trailing_escape_matcher(pattern: str) -> Matcher:
     """Return a matcher for a pattern that ended in a lone escape character, which the caller has removed.
 
     The matcher raises an error if matching gets as far as the escape, and otherwise returns False.

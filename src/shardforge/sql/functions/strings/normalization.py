@@ -38,16 +38,16 @@ def normalize(text: str, name: str) -> str:
     form = _form(name)
     if text.isascii():
         return _normalized(text, form)
-    return sliced.grown(part if newer else _normalized(part, form) for part, newer in _by_age(text))
+    return sliced.grown(part if newer else _normalized(part, form) for part, newer in _split_at_newer_characters(text))
 
 
-def _by_age(text: str) -> Iterator[tuple[str, bool]]:
+def _split_at_newer_characters(text: str) -> Iterator[tuple[str, bool]]:
     """Split a text into (part, is newer) pairs.
 
     A character is newer if it is missing from the Unicode version of `letters`. Such characters are not normalized.
     """
     start = 0
-    for known in sliced.split(letters.without_newer(text), letters.NEWER):
+    for known in sliced.split(letters.mask_unassigned(text), letters.NEWER):
         end = start + len(known)
         yield known, False
         yield text[end : end + 1], True
@@ -66,7 +66,7 @@ def _normalized(text: str, form: Any) -> str:
 @implements("unicode_is_normalized")
 def is_normalized(text: str, name: str) -> bool:
     """Whether the text is in a normalization form."""
-    form, text = _form(name), letters.without_newer(text)
+    form, text = _form(name), letters.mask_unassigned(text)
     if len(text) <= NORMALIZED_AT_ONCE or text.isascii():
         return unicodedata.is_normalized(form, text)
     return all(unicodedata.is_normalized(form, piece) for piece in _pieces(text))
@@ -92,8 +92,8 @@ def _joins_the_previous(char: str) -> bool:
 
 def _decomposed(text: str, form: str) -> str:
     """Decompose text for `form` in linear time, with each run of combining marks in canonical order."""
-    apart: Any = form.replace("C", "D")
-    chars = chain.from_iterable(unicodedata.normalize(apart, char) for char in each(text))
+    decomposed_form: Any = form.replace("C", "D")
+    chars = chain.from_iterable(unicodedata.normalize(decomposed_form, char) for char in each(text))
     found = StringIO()
     for _, run in groupby(chars, lambda char: unicodedata.combining(char) > 0):
         by_class: defaultdict[int, StringIO] = defaultdict(StringIO)

@@ -121,7 +121,7 @@ def character(code: int) -> str:
 # ---------------------------------------------------------------- parts
 
 
-def _in_a_row(*values: Any) -> Any:
+def _join_long(*values: Any) -> Any:
     """Concatenate long strings or long byte strings."""
     return sliced.enclosed("", values, "", "") if isinstance(values[0], str) else sliced.joined(values)
 
@@ -152,7 +152,7 @@ def overlay(value: Any, replacement: Any, start: int, length: int) -> Any:
         raise QueryError("integer out of range", "22003")
     if len(value) + len(replacement) <= PIECE:
         return value[: start - 1] + replacement + value[max(end - 1, 0) :]
-    return _in_a_row(value[: start - 1], replacement, rest_from(value, end))
+    return _join_long(value[: start - 1], replacement, rest_from(value, end))
 
 
 implements("textoverlay_no_len", "byteaoverlay_no_len", "bitoverlay_no_len")(
@@ -200,10 +200,10 @@ def split_part(text: str, delimiter: str, position: int) -> str:
 
 def _field_of_long_text(text: str, delimiter: str, position: int) -> str:
     index = position - 1 if position > 0 else sum(map(len, sliced.fields(text, delimiter))) + position
-    for some in sliced.fields(text, delimiter):
-        if index < len(some):
-            return some[index] if index >= 0 else ""
-        index -= len(some)
+    for fields in sliced.fields(text, delimiter):
+        if index < len(fields):
+            return fields[index] if index >= 0 else ""
+        index -= len(fields)
     return ""
 
 
@@ -285,7 +285,7 @@ def translate(text: str, characters: str, replacements: str) -> str:
 @implements("textcat", "byteacat", "bitcat")
 def concatenate(a: Any, b: Any) -> Any:
     """a || b."""
-    return a + b if len(a) + len(b) <= PIECE else _in_a_row(a, b)
+    return a + b if len(a) + len(b) <= PIECE else _join_long(a, b)
 
 
 # ---------------------------------------------------------------- conversions between string types
@@ -340,24 +340,24 @@ def _unescaped(text: str) -> Iterator[str]:
         match = _UNICODE_ESCAPE.match(text, start)
         assert match is not None, "all after the backslash is optional"
         if high and start > at:
-            raise _odd_surrogate()
+            raise _invalid_surrogate()
         yield text[at:start]
         at = match.end()
         digits = match[2] or match[3] or match[4] or match[5]
         code = ord("\\") if match[1] else _code_point(digits)
         if (0xDC00 <= code <= 0xDFFF) != bool(high):
-            raise _odd_surrogate()
+            raise _invalid_surrogate()
         if 0xD800 <= code <= 0xDBFF:
             high = code
             continue
         yield chr(((high & 0x3FF) << 10) + 0x10000 + (code & 0x3FF) if high else code)
         high = 0
     if high:
-        raise _odd_surrogate()
+        raise _invalid_surrogate()
     yield text[at:]
 
 
-def _odd_surrogate() -> QueryError:
+def _invalid_surrogate() -> QueryError:
     return QueryError("invalid Unicode surrogate pair", "42601")
 
 

@@ -34,11 +34,11 @@ _TEXTUAL = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.
 def text_of(type_oid: int) -> TextOf:
     """Return the function that converts a value to its output text, for functions that accept any type."""
     if type_oid in _TEXTUAL:
-        return _as_it_is
+        return _unchanged
     return _written_by(codec(type_oid).output)
 
 
-def _as_it_is(_context: EvalContext, value: str) -> str:
+def _unchanged(_context: EvalContext, value: str) -> str:
     return value
 
 

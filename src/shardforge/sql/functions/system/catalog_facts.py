@@ -18,20 +18,20 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Array
 
 _METHODS: Final = {403: "btree", 405: "hash", 783: "gist", 2742: "gin", 4000: "spgist", 3580: "brin"}
-_OF_METHOD: Final = {
+_METHOD_PROPERTIES: Final = {
     "can_order": {"btree"},
     "can_unique": {"btree"},
     "can_multi_col": {"btree", "gist", "gin", "brin"},
     "can_exclude": {"btree", "hash", "gist", "spgist"},
     "can_include": {"btree", "gist", "spgist"},
 }
-_OF_INDEX: Final = {
+_INDEX_PROPERTIES: Final = {
     "clusterable": {"btree", "gist"},
     "index_scan": {"btree", "hash", "gist", "spgist"},
     "bitmap_scan": set(_METHODS.values()),
     "backward_scan": {"btree", "hash"},
 }
-_OF_COLUMN: Final = {
+_COLUMN_PROPERTIES: Final = {
     "orderable": {"btree"},
     "distance_orderable": {"gist", "spgist"},
     "returnable": {"btree", "spgist"},
@@ -43,7 +43,7 @@ _OF_COLUMN: Final = {
 @implements("pg_indexam_has_property")
 def pg_indexam_has_property(method: int, name: str) -> bool | None:
     """Whether an index access method has a property."""
-    found = _OF_METHOD.get(ascii_lower(abridged(name)))
+    found = _METHOD_PROPERTIES.get(ascii_lower(abridged(name)))
     return None if found is None or method not in _METHODS else _METHODS[method] in found
 
 
@@ -51,7 +51,7 @@ def pg_indexam_has_property(method: int, name: str) -> bool | None:
 def pg_index_has_property(context: EvalContext, oid: int, name: str) -> bool | None:
     """Whether an index has a property."""
     index = context.catalog.index_by_id(oid)
-    found = _OF_INDEX.get(ascii_lower(abridged(name)))
+    found = _INDEX_PROPERTIES.get(ascii_lower(abridged(name)))
     return None if found is None or index is None else index.method in found
 
 
@@ -63,7 +63,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
         return None
     name = ascii_lower(abridged(name))
     if column > len(index.columns):  # an INCLUDE column is unordered but returnable
-        return name == "returnable" if name in _OF_COLUMN else None
+        return name == "returnable" if name in _COLUMN_PROPERTIES else None
     part, ordered = index.columns[column - 1], index.method == "btree"
     orders = {
         "asc": not part.descending,
@@ -75,7 +75,7 @@ def pg_index_column_has_property(context: EvalContext, oid: int, column: int, na
         return ordered and orders[name]
     if name == "distance_orderable" and not is_shape(part.type_oid):
         return False
-    found = _OF_COLUMN.get(name)
+    found = _COLUMN_PROPERTIES.get(name)
     return None if found is None else index.method in found
 
 

@@ -56,22 +56,22 @@ def lo_creat(context: EvalContext, mode: int) -> int:
     return wait_here(context.session.large_objects.create(0))
 
 
-def _small(place: int, name: str, number: int) -> int:
-    if place > _INT4_MAX:
+def _checked_int4(position: int, name: str, number: int) -> int:
+    if position > _INT4_MAX:
         raise QueryError(f"{name} result out of range for large-object descriptor {number}", "22003")
-    return place
+    return position
 
 
 @implements("be_lo_lseek", context=True)
 def lo_lseek(context: EvalContext, number: int, offset: int, whence: int) -> int:
     """lo_lseek64 for objects of less than two gigabytes."""
-    return _small(wait_here(context.session.large_objects.seek(number, offset, whence)), "lo_lseek", number)
+    return _checked_int4(wait_here(context.session.large_objects.seek(number, offset, whence)), "lo_lseek", number)
 
 
 @implements("be_lo_tell", context=True)
 def lo_tell(context: EvalContext, number: int) -> int:
     """lo_tell64 for objects of less than two gigabytes."""
-    return _small(wait_here(context.session.large_objects.tell(number)), "lo_tell", number)
+    return _checked_int4(wait_here(context.session.large_objects.tell(number)), "lo_tell", number)
 
 
 @implements("be_lo_import", "be_lo_import_with_oid", "be_lo_export", context=True)

@@ -72,7 +72,7 @@ _UNSUPPORTED: Final = (
     *(f"{kind} column" for kind in ("composite type", "index", "materialized view", "sequence", "toast table", "view")),
 )
 _SQLSTATES: Final = {"database": "3D000", "schema": "3F000"}
-_FOR_ALL_ROLES: Final = {"pg_authid": "pg_roles", "pg_largeobject": "pg_largeobject_metadata"}
+_PUBLIC_EQUIVALENTS: Final = {"pg_authid": "pg_roles", "pg_largeobject": "pg_largeobject_metadata"}
 """For catalog tables with restricted access, a relation that has the same oids and that every role can read."""
 _DEFAULTS_FOR: Final = {"r": "tables", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
 
@@ -133,9 +133,9 @@ class _Finder:
             return self._row("pg_largeobject", f"large object {oid}", oid=oid)
         return self._between_two(kind, names, args)
 
-    def _values(self, table: str, column: str, wanted: dict[str, object]) -> list[Any]:
-        tests = " AND ".join(f"{name} = {quote_literal(str(value))}" for name, value in wanted.items())
-        query = f"SELECT {column} FROM pg_catalog.{_FOR_ALL_ROLES.get(table, table)} WHERE {tests}"
+    def _values(self, table: str, column: str, filters: dict[str, object]) -> list[Any]:
+        tests = " AND ".join(f"{name} = {quote_literal(str(value))}" for name, value in filters.items())
+        query = f"SELECT {column} FROM pg_catalog.{_PUBLIC_EQUIVALENTS.get(table, table)} WHERE {tests}"
         return [value for (value,) in self._context.session.routines.query(query)[1]]
 
     def _row(self, table: str, described: str, sqlstate: str = "42704", /, **wanted: object) -> Address:
@@ -149,18 +149,18 @@ class _Finder:
 
     def _in_schema(self, kind: str, names: Sequence[str]) -> Address:
         table, prefix = _IN_SCHEMA[kind]
-        wanted: dict[str, object] = {}
+        filters: dict[str, object] = {}
         method = ""
         if kind.startswith("operator"):
             first, *names = _at_least(names, 2)
-            wanted[f"{prefix}method"] = self._without_schema("access method", first)[1]
+            filters[f"{prefix}method"] = self._without_schema("access method", first)[1]
             method = f' for access method "{first}"'
-        *schemas, wanted[f"{prefix}name"] = _at_least(names, 1)
+        *schemas, filters[f"{prefix}name"] = _at_least(names, 1)
         if len(schemas) > 1:
             raise QueryError(f"improper qualified name (too many dotted names): {'.'.join(names)}", "42601")
         for schema in schemas or self._catalog.current_schemas(True):
-            wanted[f"{prefix}namespace"] = self._without_schema("schema", schema)[1]
-            for oid in self._values(table, "oid", wanted):
+            filters[f"{prefix}namespace"] = self._without_schema("schema", schema)[1]
+            for oid in self._values(table, "oid", filters):
                 return table, oid, 0
         encoding = ' for encoding "UTF8"' if kind == "collation" else ""
         raise QueryError(f'{kind} "{".".join(names)}"{encoding} does not exist{method}', "42704")
@@ -212,10 +212,10 @@ class _Finder:
         prefix, number = _MEMBERS[kind]
         family = self._in_schema("operator family", names[:-1])[1]
         left, right = map(self._catalog.regtype_in, args)
-        wanted = {"family": family, "lefttype": left, "righttype": right, number: names[-1]}
+        filters = {"family": family, "lefttype": left, "righttype": right, number: names[-1]}
         of = self._catalog.describe_object(self._catalog.regclass_in("pg_catalog.pg_opfamily"), family, 0)
         described = f"{kind.partition(' ')[0]} {names[-1]} ({', '.join(args)}) of {of}"
-        return self._row(f"pg_{prefix}", described, **{prefix + name: value for name, value in wanted.items()})
+        return self._row(f"pg_{prefix}", described, **{prefix + name: value for name, value in filters.items()})
 
     def _between_two(self, kind: str, names: Sequence[str], args: Sequence[str]) -> Address:
         """Resolve an object that is identified by two others: one given in `names`, and one as the only argument."""
@@ -241,13 +241,13 @@ class _Finder:
         return self._row("pg_cast", f"cast from type {first} to type {second}", castsource=source, casttarget=target)
 
     def _domain_constraint(self, names: Sequence[str], name: str) -> Address:
-        oid, shown = self._type(*_exactly(names, 1))
-        return self._row("pg_constraint", f'constraint "{name}" for domain {shown}', contypid=oid, conname=name)
+        oid, type_name = self._type(*_exactly(names, 1))
+        return self._row("pg_constraint", f'constraint "{name}" for domain {type_name}', contypid=oid, conname=name)
 
     def _transform(self, names: Sequence[str], language: str) -> Address:
-        (oid, shown), known = self._type(*_exactly(names, 1)), self._without_schema("language", language)[1]
+        (oid, type_name), known = self._type(*_exactly(names, 1)), self._without_schema("language", language)[1]
         return self._row(
-            "pg_transform", f'transform for type {shown} language "{language}"', trftype=oid, trflang=known
+            "pg_transform", f'transform for type {type_name} language "{language}"', trftype=oid, trflang=known
         )
 
     def _user_mapping(self, _names: Sequence[str], server: str) -> Address:
@@ -257,19 +257,19 @@ class _Finder:
         if letter not in _DEFAULTS_FOR:
             raise QueryError(f'unrecognized default ACL object type "{letter[:1]}"', "22023")
         role = self._without_schema("role", names[0])[1]
-        schema, place = (
+        schema, schema_text = (
             (self._without_schema("schema", names[1])[1], f' in schema "{names[1]}"') if names[1:] else (0, "")
         )
-        described = f'default ACL for user "{names[0]}"{place} on {_DEFAULTS_FOR[letter]}'
+        described = f'default ACL for user "{names[0]}"{schema_text} on {_DEFAULTS_FOR[letter]}'
         return self._row("pg_default_acl", described, defaclrole=role, defaclnamespace=schema, defaclobjtype=letter)
 
     def _published_schema(self, names: Sequence[str], publication: str) -> Address:
-        schema, within = (
+        schema, publication_oid = (
             self._without_schema("schema", names[0])[1],
             self._without_schema("publication", publication)[1],
         )
         described = f'publication schema "{names[0]}" in publication "{publication}"'
-        return self._row("pg_publication_namespace", described, pnnspid=schema, pnpubid=within)
+        return self._row("pg_publication_namespace", described, pnnspid=schema, pnpubid=publication_oid)
 
     def _published_table(self, names: Sequence[str], publication: str) -> Address:
         table, within = self._catalog.regclass_in(_written(names)), self._without_schema("publication", publication)[1]

@@ -22,13 +22,13 @@ def check_may_interrupt(access: Access | None, user: str, *, terminate: bool) ->
     """Check that the current role may terminate or cancel a session of `user`. Raises: 42501."""
     if access is None:
         return
-    verb, done, what = ("terminate", "terminated", "process") if terminate else ("cancel", "canceled", "query")
+    verb, participle, what = ("terminate", "terminated", "process") if terminate else ("cancel", "canceled", "query")
     role = (access.present or access).catalog.role_named(user)
     if role is None or role.superuser:
         raise QueryError(f"must be a superuser to {verb} superuser {what}", "42501")
     if role.id not in access.roles and _SIGNAL_BACKEND not in access.roles:
         raise QueryError(
-            f"must be a member of the role whose {what} is being {done} or member of pg_signal_backend", "42501"
+            f"must be a member of the role whose {what} is being {participle} or member of pg_signal_backend", "42501"
         )
 
 

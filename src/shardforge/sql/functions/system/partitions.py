@@ -69,8 +69,8 @@ def _check_types(partitioning: Partitioning, types: Sequence[int]) -> None:
 def _hash(context: EvalContext, table: Table, part: PartitionColumn, value: Any) -> Any:
     if value is None:
         return None
-    use = CallSite(part.hash_function, (part.type_oid, oids.INT8), oids.INT8, hash_collation(table, part))
-    row = pgdata.proc_by_oid(use.oid)
-    found = stored_routine(use) if row is None else implementation(row, use.arg_types)
+    site = CallSite(part.hash_function, (part.type_oid, oids.INT8), oids.INT8, hash_collation(table, part))
+    row = pgdata.proc_by_oid(site.oid)
+    found = stored_routine(site) if row is None else implementation(row, site.arg_types)
     assert found is not None, "CREATE TABLE has checked it"
     return found.call(context, value, PARTITION_SEED) if found.needs_context else found.call(value, PARTITION_SEED)

@@ -30,7 +30,7 @@ def acldefault(context: EvalContext, kind: str, owner: int) -> Array:
     if kind == "r" and context.catalog.snapshot.database.postgresql_version >= MAINTAIN_SINCE:
         owners += MAINTAIN
     name = context.catalog.regrole_out(owner)
-    items = [f"{who}={may}/{name}" for who, may in (("", everybody), (name, owners)) if may]
+    items = [f"{grantee}={may}/{name}" for grantee, may in (("", everybody), (name, owners)) if may]
     return Array(items)
 
 
@@ -41,8 +41,8 @@ def aclexplode(context: EvalContext, items: Array) -> Iterator[tuple[int, int, s
         parts = _ITEM.fullmatch(item)
         if parts is None:
             raise QueryError(f'invalid input syntax for type aclitem: "{item}"', "22P02")
-        grantee, may, grantor = parts.groups()
-        to = context.catalog.regrole_in(grantee) if grantee else 0
-        by = context.catalog.regrole_in(grantor)
-        for letter, grantable in re.findall(r"([a-zA-Z])(\*?)", may):
-            yield by, to, PRIVILEGES[letter], bool(grantable)
+        grantee, privileges, grantor = parts.groups()
+        grantee_oid = context.catalog.regrole_in(grantee) if grantee else 0
+        grantor_oid = context.catalog.regrole_in(grantor)
+        for letter, grantable in re.findall(r"([a-zA-Z])(\*?)", privileges):
+            yield grantor_oid, grantee_oid, PRIVILEGES[letter], bool(grantable)

@@ -29,7 +29,7 @@ def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
     first_default = inputs - proc.pronargdefaults
     aggregate = pgdata.aggregates().get(oid)
     ordered_from = -1 if aggregate is None or aggregate.aggkind == "n" else aggregate.aggnumdirectargs
-    shown: list[str] = []
+    arguments: list[str] = []
     position = 0
     for type_oid, mode, name in zip(types, modes, names, strict=True):
         if mode == "t":
@@ -40,11 +40,11 @@ def _arguments(context: EvalContext, oid: int, *, defaults: bool) -> str | None:
             if defaults and position >= first_default:
                 text += f" DEFAULT {context.catalog.visible(proc.defaults[position - first_default])}"
             position += 1
-        shown.append(text)
+        arguments.append(text)
     if ordered_from < 0:
-        return ", ".join(shown)
+        return ", ".join(arguments)
     # A variadic argument is listed as both a direct and an ordered argument.
-    direct, ordered = shown[:ordered_from], shown[ordered_from:] or shown[-1:]
+    direct, ordered = arguments[:ordered_from], arguments[ordered_from:] or arguments[-1:]
     return f"{', '.join(direct)} ORDER BY {', '.join(ordered)}".lstrip()
 
 

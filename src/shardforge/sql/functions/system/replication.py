@@ -39,8 +39,8 @@ def advance_slot(context: EvalContext, name: str, position: int) -> Record:
 def _changes(
     context: EvalContext,
     name: str | None,
-    last: int | None,
-    enough: int | None,
+    upto_lsn: int | None,
+    upto_changes: int | None,
     options: Array | None,
     *,
     consumes: bool,
@@ -48,7 +48,7 @@ def _changes(
     if name is None or options is None:
         raise QueryError(f"{'slot name' if name is None else 'options array'} must not be null", "22004")
     functions = context.session.replication_functions
-    yield from wait_here(functions.changes(name, last, enough, _named(options), consumes=consumes))
+    yield from wait_here(functions.changes(name, upto_lsn, upto_changes, _named(options), consumes=consumes))
 
 
 def _named(options: Array) -> dict[str, str]:

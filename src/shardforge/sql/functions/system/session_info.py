@@ -21,9 +21,9 @@ from shardforge.sql.types.network import client_address
 from shardforge.sql.types.values import Array
 
 
-def _fact(source: str, answer: Callable[[EvalContext], object]) -> None:
+def _register_getter(source: str, getter: Callable[[EvalContext], object]) -> None:
     """Register a function without arguments that reads its result from the context."""
-    implements(source, context=True)(answer)
+    implements(source, context=True)(getter)
 
 
 @implements("currtid_byrelname", context=True)
@@ -48,7 +48,7 @@ def encoding_name(number: int) -> str:
 
 
 implements("getdatabaseencoding")(lambda: "UTF8")
-_fact("pg_client_encoding", lambda context: context.settings.show("client_encoding"))
+_register_getter("pg_client_encoding", lambda context: context.settings.show("client_encoding"))
 
 
 # ---------------------------------------------------------------- settings
@@ -103,16 +103,16 @@ def _living(role: str) -> str:
     return role
 
 
-_fact("current_user", lambda context: _living(context.settings.user))
-_fact("session_user", lambda context: _living(context.settings.session_user))
-_fact("current_database", lambda context: context.session.database)
-_fact("pg_backend_pid", lambda context: context.session.process_id)
-_fact("system_user", lambda context: context.session.origin.system_user)
-_fact("inet_client_addr", lambda context: client_address(context.session.origin.host))
-_fact("inet_client_port", lambda context: context.session.origin.port or None)
-_fact("inet_server_addr", lambda context: client_address(_server(context)[0]))
-_fact("inet_server_port", lambda context: _server(context)[1])
-_fact("current_query", lambda context: context.session.query)
+_register_getter("current_user", lambda context: _living(context.settings.user))
+_register_getter("session_user", lambda context: _living(context.settings.session_user))
+_register_getter("current_database", lambda context: context.session.database)
+_register_getter("pg_backend_pid", lambda context: context.session.process_id)
+_register_getter("system_user", lambda context: context.session.origin.system_user)
+_register_getter("inet_client_addr", lambda context: client_address(context.session.origin.host))
+_register_getter("inet_client_port", lambda context: context.session.origin.port or None)
+_register_getter("inet_server_addr", lambda context: client_address(_server(context)[0]))
+_register_getter("inet_server_port", lambda context: _server(context)[1])
+_register_getter("current_query", lambda context: context.session.query)
 
 
 def _server(context: EvalContext) -> tuple[str | None, int | None]:
@@ -192,6 +192,6 @@ def last_replayed(context: EvalContext) -> int | None:
 # ---------------------------------------------------------------- constants and simple session facts
 
 implements("pg_jit_available")(lambda: False)
-_fact("pg_is_in_recovery", lambda context: context.session.in_recovery)
-_fact("pg_trigger_depth", lambda context: context.session.routines.trigger_depth)
+_register_getter("pg_is_in_recovery", lambda context: context.session.in_recovery)
+_register_getter("pg_trigger_depth", lambda context: context.session.routines.trigger_depth)
 implements("pg_tablespace_location")(lambda oid: "")

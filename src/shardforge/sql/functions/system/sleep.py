@@ -26,9 +26,9 @@ def pg_sleep(context: EvalContext, seconds: float) -> str:
 
 
 async def _sleep(context: EvalContext, seconds: float) -> None:
-    end = context.clock.monotonic_ns() / 1e9 + seconds
-    while (left := end - context.clock.monotonic_ns() / 1e9) > 0:
-        await context.clock.sleep(min(left, SLEEP_SECONDS_MAX))
+    deadline = context.clock.monotonic_ns() / 1e9 + seconds
+    while (remaining := deadline - context.clock.monotonic_ns() / 1e9) > 0:
+        await context.clock.sleep(min(remaining, SLEEP_SECONDS_MAX))
 
 
 @implements("pg_sleep_for(interval)", context=True)

@@ -21,23 +21,23 @@ _SHARED_VIEWS: Final = ("archiver", "bgwriter", "checkpointer", "io", "recovery_
 # ---------------------------------------------------------------- per-table counters
 
 
-def _usage(place: int, *names: str) -> None:
+def _register_counter(position: int, *names: str) -> None:
     """Register functions that return one counter of a table or index, given its position in `Counts.values`."""
 
     def ask(context: EvalContext, oid: int) -> int:
-        return context.session.statistics.relation(context.catalog.snapshot, oid, context.statement_us)[place]
+        return context.session.statistics.relation(context.catalog.snapshot, oid, context.statement_us)[position]
 
     implements(*names, context=True)(ask)
 
 
-_usage(0, "pg_stat_get_numscans")
-_usage(1, "pg_stat_get_tuples_returned", "pg_stat_get_tuples_fetched")
-_usage(2, "pg_stat_get_tuples_inserted")
-_usage(3, "pg_stat_get_tuples_updated")
-_usage(4, "pg_stat_get_tuples_deleted")
+_register_counter(0, "pg_stat_get_numscans")
+_register_counter(1, "pg_stat_get_tuples_returned", "pg_stat_get_tuples_fetched")
+_register_counter(2, "pg_stat_get_tuples_inserted")
+_register_counter(3, "pg_stat_get_tuples_updated")
+_register_counter(4, "pg_stat_get_tuples_deleted")
 
 
-def _sampled(name: str, unknown: int | None) -> None:
+def _register_analyze_metric(name: str, unknown: int | None) -> None:
     def ask(context: EvalContext, oid: int) -> Any:
         table = context.catalog.snapshot.table_by_id(oid)
         if table is None:
@@ -48,9 +48,9 @@ def _sampled(name: str, unknown: int | None) -> None:
 
 
 for _name in ("mod_since_analyze", "analyze_count", "autoanalyze_count"):
-    _sampled(_name, 0)
+    _register_analyze_metric(_name, 0)
 for _name in ("last_analyze_time", "last_autoanalyze_time"):
-    _sampled(_name, None)
+    _register_analyze_metric(_name, None)
 
 
 def _rows(context: EvalContext, oid: int) -> tuple[int, int]:

@@ -37,7 +37,7 @@ _VIEWS: Final = {
     "pg_timezone_names": "pg_timezone_names",
 }
 """The view behind each function that takes no arguments. Output columns have the view's column names."""
-_OF_DATABASE: Final = {
+_DATABASE_COLUMNS: Final = {
     **{name: name for name in ("numbackends", "xact_commit", "xact_rollback", "deadlocks", "temp_files", "temp_bytes")},
     **{name: name for name in ("blk_read_time", "blk_write_time", "checksum_failures", "checksum_last_failure")},
     **{name: name for name in ("session_time", "active_time", "idle_in_transaction_time")},
@@ -50,7 +50,7 @@ _OF_DATABASE: Final = {
     "stat_reset_time": "stats_reset",
 }
 """The column of pg_stat_database for each pg_stat_get_db_*."""
-_OF_BACKEND: Final = {
+_BACKEND_COLUMNS: Final = {
     **{name: name for name in ("pid", "client_addr", "client_port", "wait_event", "wait_event_type", "xact_start")},
     "activity": "query",
     "activity_start": "query_start",
@@ -72,7 +72,7 @@ def _outputs(proc: pgdata.ProcRow) -> list[str]:
     return [name for name, mode in zip(proc.proargnames, proc.proargmodes, strict=True) if mode == "o"]
 
 
-def _whole_view(name: str, view: str) -> None:
+def _register_view_function(name: str, view: str) -> None:
     (proc,) = pgdata.procs_named(name)
     outputs = _outputs(proc)
 
@@ -84,20 +84,20 @@ def _whole_view(name: str, view: str) -> None:
     implements(proc.prosrc, context=True)(read)
 
 
-def _one_value(name: str, view: str, key: str, column: str, unknown: object) -> None:
-    def read(context: EvalContext, wanted: int) -> Any:
-        return next((row[column] for row in _rows(context, view) if row[key] == wanted), unknown)
+def _register_column_function(name: str, view: str, key: str, column: str, default: object) -> None:
+    def read(context: EvalContext, key_value: int) -> Any:
+        return next((row[column] for row in _rows(context, view) if row[key] == key_value), default)
 
     implements(name, context=True)(read)
 
 
 for _name, _view in _VIEWS.items():
-    _whole_view(_name, _view)
-for _name, _column in _OF_DATABASE.items():
+    _register_view_function(_name, _view)
+for _name, _column in _DATABASE_COLUMNS.items():
     _unknown = None if _column in ("stats_reset", "checksum_last_failure") else 0.0 if _name.endswith("_time") else 0
-    _one_value(f"pg_stat_get_db_{_name}", "pg_stat_database", "datid", _column, _unknown)
-for _name, _column in _OF_BACKEND.items():
-    _one_value(f"pg_stat_get_backend_{_name}", "pg_stat_activity", "pid", _column, None)
+    _register_column_function(f"pg_stat_get_db_{_name}", "pg_stat_database", "datid", _column, _unknown)
+for _name, _column in _BACKEND_COLUMNS.items():
+    _register_column_function(f"pg_stat_get_backend_{_name}", "pg_stat_activity", "pid", _column, None)
 
 
 @implements("pg_stat_get_backend_idset", context=True)

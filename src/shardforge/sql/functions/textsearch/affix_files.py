@@ -34,7 +34,7 @@ _ROLES: Final = {
 }
 _LINE: Final = re.compile(r"[^\r\n]+")
 _NUMBER: Final = re.compile("[0-9]{1,5}")
-_OF_HUNSPELL: Final = re.compile(r"PFX|SFX|COMPOUNDFLAG|COMPOUNDMIN|FLAG\s+\w\w")
+_HUNSPELL_DIRECTIVE: Final = re.compile(r"PFX|SFX|COMPOUNDFLAG|COMPOUNDMIN|FLAG\s+\w\w")
 _ISPELL_FLAG: Final = re.compile(r"flag\s*([*~]?)\\?(\S)", re.IGNORECASE)
 
 
@@ -69,9 +69,9 @@ class AffixFile:
         self.affixes: list[Affix] = []
         self.roles: dict[str, int] = {}
         """Maps each flag to the compound role that it grants."""
-        self._spelling = "default"
+        self._flag_format = "default"
         self._aliases: list[str] = []
-        if any(map(_OF_HUNSPELL.match, lines_in(text))):
+        if any(map(_HUNSPELL_DIRECTIVE.match, lines_in(text))):
             self._read_hunspell(text)
         else:
             self._read_ispell(text)
@@ -82,11 +82,11 @@ class AffixFile:
             if not _NUMBER.fullmatch(text) or int(text) >= len(self._aliases):
                 raise _invalid("alias", text)
             text = self._aliases[int(text)]
-        if text and self._spelling == "num":
+        if text and self._flag_format == "num":
             if not all(map(_NUMBER.fullmatch, numbers := text.rstrip(",").split(","))):
                 raise _invalid("flag", text)
             return frozenset(str(int(number)) for number in numbers)
-        width = 2 if self._spelling == "long" else 1
+        width = 2 if self._flag_format == "long" else 1
         if len(text) % width:
             raise _invalid("flag", text)
         return frozenset(text[at : at + width] for at in range(0, len(text), width))
@@ -132,7 +132,7 @@ class AffixFile:
         elif name == "FLAG":
             if value not in ("default", "long", "num"):
                 raise QueryError('Ispell dictionary supports only "default", "long", and "num" flag values', "F0000")
-            self._spelling = value
+            self._flag_format = value
 
     def _read_ispell(self, text: str) -> None:
         section = mark = flag = ""

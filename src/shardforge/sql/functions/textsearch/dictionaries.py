@@ -54,11 +54,11 @@ Which one is used depends on the database's LC_CTYPE and revision (the cluster v
 type Dictionary = Callable[[str], Found | None]
 """A dictionary maps a word to its lexeme, or to None if it does not recognize the word."""
 
-_LEFT_OUT: Final = Found("")
+_STOP_WORD: Final = Found("")
 _STEMMED_MAX: Final = 1000
 """Longer words are not stemmed, because they cannot be natural-language words."""
 _FILE_NAME: Final = re.compile("[a-z0-9_]*")
-_ENDINGS: Final = {
+_FILE_SUFFIXES: Final = {
     "stopwords": ".stop",
     "synonyms": ".syn",
     "rules": ".rules",
@@ -82,17 +82,17 @@ def file_names(options: Options) -> list[str]:
     """Return the names of the files that the options refer to. Raises: 22023."""
     found = []
     for option, name in options:
-        if option in _ENDINGS:
+        if option in _FILE_SUFFIXES:
             if not _FILE_NAME.fullmatch(name):
                 raise QueryError(f'invalid text search configuration file name "{name}"', "22023")
-            found.append(name + _ENDINGS[option])
+            found.append(name + _FILE_SUFFIXES[option])
     return found
 
 
 def _stop_words(name: str, files: Files, fold: Fold) -> frozenset[str]:
-    own = dict(files).get(f"{name}.stop")
-    if own is not None:
-        return frozenset(fold(words[0]) for line in own.splitlines() if (words := line.split()))
+    custom_text = dict(files).get(f"{name}.stop")
+    if custom_text is not None:
+        return frozenset(fold(words[0]) for line in custom_text.splitlines() if (words := line.split()))
     found = stop_words().get(name)
     if found is None:
         raise _missing_file("stop-word", f"{name}.stop")
@@ -128,7 +128,7 @@ def _simple(options: Options, files: Files, fold: Fold) -> Dictionary:
     def find(word: str) -> Found | None:
         folded = fold(word)
         if not folded or folded in stop:
-            return _LEFT_OUT
+            return _STOP_WORD
         return Found(folded) if accepts else None
 
     return find
@@ -145,7 +145,7 @@ def _snowball(options: Options, files: Files, fold: Fold) -> Dictionary:
         folded = fold(word)
         if len(word) > _STEMMED_MAX:
             return Found(folded)
-        return _LEFT_OUT if not folded or folded in stop else Found(stem(folded))
+        return _STOP_WORD if not folded or folded in stop else Found(stem(folded))
 
     return find
 
@@ -172,7 +172,7 @@ def _synonym(options: Options, files: Files, _fold: Fold) -> Dictionary:
     return find
 
 
-def _own_file(files: Files, kind: str, name: str) -> str:
+def _required_file(files: Files, kind: str, name: str) -> str:
     text = dict(files).get(name)
     if text is None:
         raise _missing_file(kind, name)
@@ -185,13 +185,13 @@ def _ispell(options: Options, files: Files, _fold: Fold) -> Dictionary:
         if name.lower() not in given:
             raise QueryError(f"missing {name} parameter", "22023")
     stop = _stop_words(given["stopwords"], files, lower) if "stopwords" in given else frozenset()
-    word_list = _own_file(files, "dictionary", f"{given['dictfile']}.dict")
-    spelling = Spelling(word_list, _own_file(files, "affix", f"{given['afffile']}.affix"))
+    word_list = _required_file(files, "dictionary", f"{given['dictfile']}.dict")
+    spelling = Spelling(word_list, _required_file(files, "affix", f"{given['afffile']}.affix"))
 
     def find(word: str) -> Found | None:
         readings = spelling.readings(lower(word))
         kept = tuple(filter(None, (tuple(stem for stem in reading if stem not in stop) for reading in readings)))
-        return Found(kept[0][0], readings=kept) if kept else _LEFT_OUT if readings else None
+        return Found(kept[0][0], readings=kept) if kept else _STOP_WORD if readings else None
 
     return find
 
@@ -200,10 +200,10 @@ def _unaccent(options: Options, files: Files, _fold: Fold) -> Dictionary:
     given = _read(options, {"rules": "Rules"}, "Unaccent")
     if "rules" not in given:
         raise QueryError("missing Rules parameter", "22023")
-    own = dict(files).get(f"{given['rules']}.rules")
-    if own is None and given["rules"] != "unaccent":
+    custom_rules = dict(files).get(f"{given['rules']}.rules")
+    if custom_rules is None and given["rules"] != "unaccent":
         raise _missing_file("unaccent", f"{given['rules']}.rules")
-    change = unaccent if own is None else _replacing(own)
+    change = unaccent if custom_rules is None else _rule_replacer(custom_rules)
 
     def find(word: str) -> Found | None:
         found = change(word)
@@ -212,18 +212,18 @@ def _unaccent(options: Options, files: Files, _fold: Fold) -> Dictionary:
     return find
 
 
-def _replacing(rules: str) -> Callable[[str], str]:
+def _rule_replacer(rules: str) -> Callable[[str], str]:
     """A function that replaces the first word of each rule by the second, or removes it if there is no second."""
-    known: dict[str, str] = {}
+    replacements: dict[str, str] = {}
     for line in rules.splitlines():
         words = line.split()
         if 0 < len(words) < 3:
-            known.setdefault(words[0], "".join(words[1:]))
-    if not known:
+            replacements.setdefault(words[0], "".join(words[1:]))
+    if not replacements:
         return lambda text: text
-    longest_first = sorted(known, key=len, reverse=True)
+    longest_first = sorted(replacements, key=len, reverse=True)
     pattern = re.compile("|".join(map(re.escape, longest_first)))
-    return lambda text: pattern.sub(lambda found: known[found[0]], text)
+    return lambda text: pattern.sub(lambda found: replacements[found[0]], text)
 
 
 _TEMPLATES: Final = {
@@ -248,7 +248,7 @@ def dictionary(definition: Definition, fold: Fold = lower) -> Dictionary:
 class Dictionaries:
     """The dictionaries that are tried in order for one token kind.
 
-    `found_by` caches lookups per instance, so `dictionaries` returns the same instance for equal definitions.
+    `cached_lookup` caches lookups per instance, so `dictionaries` returns the same instance for equal definitions.
     """
 
     __slots__ = ("_each", "definitions")
@@ -275,6 +275,6 @@ def dictionaries(definitions: tuple[Definition, ...], fold: Fold = lower) -> Dic
 
 
 @lru_cache(maxsize=65536)
-def found_by(known: Dictionaries, word: str) -> Found | None:
-    """Cached `known.look_up(word)`, because the same words recur in texts."""
-    return known.look_up(word)
+def cached_lookup(chain: Dictionaries, word: str) -> Found | None:
+    """Cached `chain.look_up(word)`, because the same words recur in texts."""
+    return chain.look_up(word)

@@ -63,8 +63,8 @@ def with_configuration(name: str, make: Callable[..., Any], *variants: str, by_o
     def make_under_c(config: Configuration, *args: Any) -> Any:
         return make(under_c(config), *args)
 
-    for ctype, own in (("", make), ("_ascii", make_under_c)):
-        _implement(name, own, [variant + ctype for variant in ("", *variants)], by_oid=by_oid)
+    for ctype, implementation in (("", make), ("_ascii", make_under_c)):
+        _implement(name, implementation, [variant + ctype for variant in ("", *variants)], by_oid=by_oid)
 
 
 def _implement(name: str, make: Callable[..., Any], suffixes: list[str], *, by_oid: bool) -> None:
@@ -146,25 +146,25 @@ def _wanted(flags: Jsonb) -> frozenset[str]:
     return frozenset(found)
 
 
-def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVector:
+def _vector_of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVector:
     """Build the tsvector of a document's values. A gap after each value prevents phrases from spanning two."""
 
     def entries() -> Iterator[tuple[str, tuple[int]]]:
-        at = 0
+        offset = 0
         for text in _texts(tree, kinds):
-            place, any_found = 0, False
-            for word, place in words(config, text):
+            position, any_found = 0, False
+            for word, position in words(config, text):
                 for lexeme in word.lexemes():
                     any_found = True
-                    yield lexeme, (min(at + place, POSITION_MAX) << 2,)
-            at += place + any_found
+                    yield lexeme, (min(offset + position, POSITION_MAX) << 2,)
+            offset += position + any_found
 
     return vector_of(entries())
 
 
 def jsonb_to_tsvector(config: Configuration, document: Jsonb, flags: Jsonb = _STRINGS) -> TsVector:
     """Build the tsvector of the document values that the flags select."""
-    return _of_tree(config, document.value, _wanted(flags))
+    return _vector_of_tree(config, document.value, _wanted(flags))
 
 
 def read_json(document: str) -> Any:
@@ -174,7 +174,7 @@ def read_json(document: str) -> Any:
 
 def json_to_tsvector(config: Configuration, document: str, flags: Jsonb = _STRINGS) -> TsVector:
     """The tsvector of a json document, whose parts are taken in their written order."""
-    return _of_tree(config, read_json(document), _wanted(flags))
+    return _vector_of_tree(config, read_json(document), _wanted(flags))
 
 
 with_configuration("to_tsvector", to_tsvector)
@@ -249,7 +249,7 @@ for _name, _compare in ordered():
 # ---------------------------------------------------------------- queries
 
 
-def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
+def _without_stop_words(tree: Query) -> tuple[Query | None, int, int]:
     """Remove stop words from a query tree, and return (tree, left gap, right gap).
 
     The gaps are the phrase distances that removed words occupied at each end. The caller adds them to the distance of
@@ -259,10 +259,10 @@ def _cleaned(tree: Query) -> tuple[Query | None, int, int]:
         yield_point()
         return (None if tree is _STOP else tree), 0, 0
     if isinstance(tree, Not):
-        inner, left, right = _cleaned(tree.arg)
+        inner, left, right = _without_stop_words(tree.arg)
         return (None if inner is None else Not(inner)), left, right
-    one, one_left, one_right = _cleaned(tree.left)
-    other, other_left, other_right = _cleaned(tree.right)
+    one, one_left, one_right = _without_stop_words(tree.left)
+    other, other_left, other_right = _without_stop_words(tree.right)
     phrase, distance = tree.op == "<>", tree.distance
     if one is None and other is None:
         both = one_left + distance + other_left if phrase else max(one_left, other_left)
@@ -299,30 +299,30 @@ def _any_reading(found: Found, weights: int, prefix: bool) -> Query:
 
 def _words(config: Configuration, text: str, weights: int = 0, prefix: bool = False) -> list[tuple[Query, int]]:
     found = ((_any_reading(w, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme)
-    some: list[tuple[Query, int]] = list(islice(found, TOKENS_MAX // 2 + 1))
-    check_query_size(2 * len(some) - 1)
-    return some
+    operands: list[tuple[Query, int]] = list(islice(found, TOKENS_MAX // 2 + 1))
+    check_query_size(2 * len(operands) - 1)
+    return operands
 
 
-def _finished(tree: Query | None) -> str:
-    return "" if tree is None else format_query(_cleaned(tree)[0])
+def _format_result(tree: Query | None) -> str:
+    return "" if tree is None else format_query(_without_stop_words(tree)[0])
 
 
 def to_tsquery(config: Configuration, text: str) -> str:
     """Parse a query and normalize its words to lexemes. One word may become several. Raises: 42601."""
-    return _finished(
+    return _format_result(
         read_query(text, lambda word, weights, prefix: _joined(_words(config, word, weights, prefix), "<>"))
     )
 
 
 def plainto_tsquery(config: Configuration, text: str) -> str:
     """The query that requires all words of a text."""
-    return _finished(_joined(_words(config, text), "&"))
+    return _format_result(_joined(_words(config, text), "&"))
 
 
 def phraseto_tsquery(config: Configuration, text: str) -> str:
     """Build the query that matches the words of a text as a phrase."""
-    return _finished(_joined(_words(config, text), "<>"))
+    return _format_result(_joined(_words(config, text), "<>"))
 
 
 _WEB_OR: Final = TokenPattern(with_wide_blanks(r"[\s!&|()<]*+[oO][rR](?=[^\w-]\s*+\S)"))
@@ -333,7 +333,7 @@ _NEGATIONS_MAX: Final = 32
 
 def websearch_to_tsquery(config: Configuration, text: str) -> str:
     """Parse a query in web search syntax: "a phrase", or, -not. It never raises a syntax error."""
-    found: list[list[Query]] = [[]]
+    groups: list[list[Query]] = [[]]
     at = count = 0
     while part := _WEB_OPERAND.match(text, at):
         yield_point()
@@ -345,22 +345,22 @@ def websearch_to_tsquery(config: Configuration, text: str) -> str:
         tree = _joined(_words(config, phrase or word), "<>")
         for _ in range(negations):
             tree = Not(tree)
-        found[-1].append(tree)
+        groups[-1].append(tree)
         if alternative := _WEB_OR.match(text, at):
             at = alternative.end()
-            found.append([])
-    every = [reduce(lambda left, right: BinaryOperator("&", left, right), parts) for parts in found if parts]
-    return _finished(reduce(lambda left, right: BinaryOperator("|", left, right), every) if every else None)
+            groups.append([])
+    every = [reduce(lambda left, right: BinaryOperator("&", left, right), parts) for parts in groups if parts]
+    return _format_result(reduce(lambda left, right: BinaryOperator("|", left, right), every) if every else None)
 
 
-def _remembering(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
+def _with_cache(make: Callable[[Configuration, str], str]) -> Callable[[Configuration, str], str]:
     """Wrap a query constructor in a cache. The same text recurs when it is a join column or a routine's variable."""
-    remembered = lru_cache(QUERIES_MAX)(make)
+    cached = lru_cache(QUERIES_MAX)(make)
 
-    def made(config: Configuration, text: str) -> str:
-        return (remembered if len(text) <= REMEMBERED_MAX else make)(config, text)
+    def make_query(config: Configuration, text: str) -> str:
+        return (cached if len(text) <= REMEMBERED_MAX else make)(config, text)
 
-    return made
+    return make_query
 
 
 for _source, _make in {
@@ -369,10 +369,10 @@ for _source, _make in {
     "phraseto_tsquery": phraseto_tsquery,
     "websearch_to_tsquery": websearch_to_tsquery,
 }.items():
-    with_configuration(_source, _remembering(_make))
+    with_configuration(_source, _with_cache(_make))
 
 
-def _combined(op: str) -> Callable[..., str]:
+def _combiner(op: str) -> Callable[..., str]:
     def combine(left: str, right: str, distance: int = 1) -> str:
         one, other = parse_query(left), parse_query(right)
         if one is None or other is None:
@@ -387,9 +387,9 @@ def _combined(op: str) -> Callable[..., str]:
     return combine
 
 
-implements("tsquery_and")(_combined("&"))
-implements("tsquery_or")(_combined("|"))
-implements("tsquery_phrase", "tsquery_phrase_distance")(_combined("<>"))
+implements("tsquery_and")(_combiner("&"))
+implements("tsquery_or")(_combiner("|"))
+implements("tsquery_phrase", "tsquery_phrase_distance")(_combiner("<>"))
 
 
 @implements("tsquery_not")

@@ -21,7 +21,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import ROWS, each, yield_point
-from shardforge.sql.functions.textsearch.dictionaries import found_by
+from shardforge.sql.functions.textsearch.dictionaries import cached_lookup
 from shardforge.sql.functions.textsearch.functions import Number, Pairs, operands_of, read_json, with_configuration
 from shardforge.sql.functions.textsearch.match import holds
 from shardforge.sql.functions.textsearch.words import Configuration
@@ -32,7 +32,7 @@ from shardforge.sql.types.textsearch import Query, Word, parse_query
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.sql.types.tokens import check_short
 
-_USUAL: Final = {
+_DEFAULT_OPTIONS: Final = {
     "startsel": "<b>",
     "stopsel": "</b>",
     "maxwords": "35",
@@ -71,66 +71,66 @@ def _kinds(aliases: str) -> frozenset[int]:
     return frozenset(kind for kind, alias, _ in TOKENS if alias in aliases.split())
 
 
-_WHOLE: Final = _kinds("url numhword asciihword hword")
+_COMPOUND_KINDS: Final = _kinds("url numhword asciihword hword")
 """The kinds of compound tokens. The parser also emits their parts, so the headline shows only the parts."""
 _TAG: Final = _kinds("tag")
-_BETWEEN: Final = _kinds("blank tag")
-_NO_ENDS: Final = _kinds("blank tag protocol entity sfloat version float int uint")
+_SEPARATOR_KINDS: Final = _kinds("blank tag")
+_BAD_END_KINDS: Final = _kinds("blank tag protocol entity sfloat version float int uint")
 """Token kinds with which a headline should not end."""
 
 
-def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool) -> list[_Piece]:
+def _pieces(config: Configuration, text: str, query_words: list[Word], *, whole: bool) -> list[_Piece]:
     """Tokenize a text. Unless the whole text is shown, each tag is replaced by a space."""
-    made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
+    pieces: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
     yield_point()
     for count, (kind, written, _, _) in enumerate(config.tokens(text), 1):
         if count % ROWS == 0:
             yield_point()
         dictionaries = config.get(kind)
-        known = None if dictionaries is None else found_by(dictionaries, written[: sliced.STRETCH])
-        position += known is not None
-        if kind in _WHOLE:
+        entry = None if dictionaries is None else cached_lookup(dictionaries, written[: sliced.STRETCH])
+        position += entry is not None
+        if kind in _COMPOUND_KINDS:
             continue
-        piece = _Piece(" " if kind in _TAG and not whole else written, position, kind, kind not in _BETWEEN)
-        made.append(piece)
-        if known is not None and (lexemes := known.lexemes()):
+        piece = _Piece(" " if kind in _TAG and not whole else written, position, kind, kind not in _SEPARATOR_KINDS)
+        pieces.append(piece)
+        if entry is not None and (lexemes := entry.lexemes()):
             found = [
-                w for one in lexemes for w in wanted if (one.startswith(w.lexeme) if w.prefix else one == w.lexeme)
+                w for one in lexemes for w in query_words if (one.startswith(w.lexeme) if w.prefix else one == w.lexeme)
             ]
             if found:
                 piece.found = frozenset(found)
             if len(found) > 1:
-                made += [replace(piece, again=True)] * (len(found) - 1)
-    return made
+                pieces += [replace(piece, again=True)] * (len(found) - 1)
+    return pieces
 
 
 def _between(pieces: list[_Piece], first: int, last: int) -> Iterable[_Piece]:
     return map(pieces.__getitem__, each(range(first, last + 1)))
 
 
-def _beside(parts: list[_Part], first: int, last: int) -> list[_Part]:
+def _non_overlapping(parts: list[_Part], first: int, last: int) -> list[_Part]:
     return like(parts, (part for part in parts if part.last < first or part.first > last))
 
 
 def _covers(tree: Query, pieces: list[_Piece], length_max: int) -> Iterator[tuple[int, int]]:
     """For each matching token, yield (first, last) of the shortest run from it that satisfies the query."""
-    places = like(pieces, (at for at, piece in enumerate(pieces) if piece.found))
+    match_indexes = like(pieces, (at for at, piece in enumerate(pieces) if piece.found))
 
-    def fulfilled(part: list[int]) -> bool:
+    def satisfies(part: list[int]) -> bool:
         def find(word: Word) -> tuple[int, ...] | None:
             found = tuple(pieces[at].position << 2 for at in part if word in pieces[at].found)
             return found or None
 
         return holds(tree, find)
 
-    for start, first in enumerate(places):
-        for end in range(start, len(places)):
-            if places[end] - first >= length_max and end > start:
+    for start, first in enumerate(match_indexes):
+        for end in range(start, len(match_indexes)):
+            if match_indexes[end] - first >= length_max and end > start:
                 break
             yield_point()
-            if fulfilled(places[start : end + 1]):
-                yield first, places[end]
+            if satisfies(match_indexes[start : end + 1]):
+                yield first, match_indexes[end]
                 break
 
 
@@ -158,21 +158,21 @@ class _Headline:
     def of(self, pieces: list[_Piece], tree: Query) -> str:
         """Build the headline."""
         if self.whole:
-            return self._marked(pieces)
+            return self._highlight(pieces)
         covers = like(pieces, _covers(tree, pieces, max(self.most * 10, 100) * max(self.fragments, 1)))
         if self.fragments and covers:
-            shown = [self._marked(_between(pieces, a, b)) for a, b in self._several(pieces, covers)]
+            shown = [self._highlight(_between(pieces, a, b)) for a, b in self._choose_fragments(pieces, covers)]
             return sliced.enclosed("", shown, self.between, "")
         first, last = self._best(pieces, covers)
-        return self._marked(_between(pieces, first, last))
+        return self._highlight(_between(pieces, first, last))
 
-    def _marked(self, pieces: Iterable[_Piece]) -> str:
+    def _highlight(self, pieces: Iterable[_Piece]) -> str:
         shown = frozen(f"{self.start}{p.text}{self.stop}" if p.found else p.text for p in pieces if not p.again)
         return sliced.enclosed("", shown, "", "")
 
     def _is_bad_end(self, piece: _Piece) -> bool:
         return (not piece.found or piece.again) and (
-            piece.kind in _NO_ENDS or len(sliced.encoded(piece.text)) <= self.short
+            piece.kind in _BAD_END_KINDS or len(sliced.encoded(piece.text)) <= self.short
         )
 
     def _best(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> tuple[int, int]:
@@ -227,15 +227,15 @@ class _Headline:
                 break
         return first, end
 
-    def _several(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    def _choose_fragments(self, pieces: list[_Piece], covers: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Choose the fragments with the most query words, and extend each with context on both sides."""
         parts = like(covers, (part for cover in covers for part in self._parts(pieces, *cover)))
         chosen: list[tuple[int, int]] = []
         while parts and len(chosen) < self.fragments:
             best = max(parts, key=lambda part: (part.found, -part.words))
-            first, last = self._stretched(pieces, best, {at for a, b in chosen for at in range(a, b + 1)})
+            first, last = self._extend_fragment(pieces, best, {at for a, b in chosen for at in range(a, b + 1)})
             chosen.append((first, last))
-            parts = _beside(parts, first, last)
+            parts = _non_overlapping(parts, first, last)
         joined: list[tuple[int, int]] = []
         for first, last in sorted(chosen):
             if joined and joined[-1][1] + 1 == first:
@@ -262,31 +262,31 @@ class _Headline:
             yield _Part(first, end, words, found)
             first = end + 1
 
-    def _stretched(self, pieces: list[_Piece], part: _Part, taken: set[int]) -> tuple[int, int]:
+    def _extend_fragment(self, pieces: list[_Piece], part: _Part, taken: set[int]) -> tuple[int, int]:
         """Extend a part with surrounding text up to MaxWords, without overlapping the `taken` pieces."""
         first, last, words, _ = part
         if words >= self.most:
             return first, last
-        before, room = first, (self.most - words) // 2
-        while before > 0 and room > 0 and before - 1 not in taken:
-            before -= 1
-            room -= pieces[before].is_word
-            words += pieces[before].is_word
-        while before < first and self._is_bad_end(pieces[before]):
-            words -= pieces[before].is_word
-            before += 1
-        behind = last
-        while behind + 1 < len(pieces) and words < self.most and behind + 1 not in taken:
-            behind += 1
-            words += pieces[behind].is_word
-        while behind > last and self._is_bad_end(pieces[behind]):
-            behind -= 1
-        return before, behind
+        start, room = first, (self.most - words) // 2
+        while start > 0 and room > 0 and start - 1 not in taken:
+            start -= 1
+            room -= pieces[start].is_word
+            words += pieces[start].is_word
+        while start < first and self._is_bad_end(pieces[start]):
+            words -= pieces[start].is_word
+            start += 1
+        end = last
+        while end + 1 < len(pieces) and words < self.most and end + 1 not in taken:
+            end += 1
+            words += pieces[end].is_word
+        while end > last and self._is_bad_end(pieces[end]):
+            end -= 1
+        return start, end
 
 
 def _options(text: str) -> dict[str, str]:
     check_short(text, "the text of a headline's options")
-    found = dict(_USUAL)
+    found = dict(_DEFAULT_OPTIONS)
     for name, in_quotes, in_single, plain in _OPTION.findall(text) if text.strip() else ():
         if name.lower() not in found:
             raise QueryError(f'unrecognized headline parameter: "{name}"', "22023")
@@ -297,15 +297,15 @@ def _options(text: str) -> dict[str, str]:
 @lru_cache(maxsize=64)
 def _prepared(query: str, options: str) -> tuple[_Headline, Query, list[Word]]:
     """Parse the options and the query. Cached, because they are the same for every row."""
-    chosen, tree = _Headline(_options(options)), parse_query(query)
-    return chosen, Word("") if tree is None else tree, list(operands_of(query))
+    builder, tree = _Headline(_options(options)), parse_query(query)
+    return builder, Word("") if tree is None else tree, list(operands_of(query))
 
 
 def headline(config: Configuration, text: str, query: str, options: str = "") -> str:
     """Return an excerpt of the text around the query's words."""
-    chosen, tree, wanted = _prepared(query, options)
-    pieces = _pieces(config, text, wanted, whole=chosen.whole)
-    return chosen.of(pieces, tree) if pieces else ""
+    builder, tree, query_words = _prepared(query, options)
+    pieces = _pieces(config, text, query_words, whole=builder.whole)
+    return builder.of(pieces, tree) if pieces else ""
 
 
 def headline_of_jsonb(config: Configuration, document: Jsonb, query: str, options: str = "") -> Jsonb:

@@ -41,7 +41,7 @@ _SPLITS_MAX: Final = 256
 """The number of possible splits can double with each letter, so only this many are tried."""
 
 
-def _suits(affix: Affix, role: int) -> bool:
+def _is_allowed(affix: Affix, role: int) -> bool:
     """Whether an affix is allowed on a word in the given compound role. Role 0 means a standalone word."""
     if not role:
         return not affix.roles & NEVER_ALONE
@@ -77,17 +77,17 @@ class Spelling:
             self._affixes.setdefault((affix.is_suffix, affix.added), []).append(affix)
             if affix.roles & ANYWHERE and affix.added and affix.flag in used:
                 joints.add((affix.is_suffix, affix.added))
-        self._joints: list[tuple[bool, str]] = []
+        self._split_affixes: list[tuple[bool, str]] = []
         """The affixes at which a compound may be split, excluding those that end with another such affix."""
         for is_suffix, text in sorted(joints, key=lambda one: (one[0], one[1][::-1] if one[0] else one[1])):
-            if not any(kind == is_suffix and text.endswith(last) for kind, last in self._joints[-1:]):
-                self._joints.append((is_suffix, text))
-        self._in_order: list[str] = list(in_order(self._words)) if rules.roles else []
+            if not any(kind == is_suffix and text.endswith(last) for kind, last in self._split_affixes[-1:]):
+                self._split_affixes.append((is_suffix, text))
+        self._sorted_stems: list[str] = list(in_order(self._words)) if rules.roles else []
 
     def readings(self, word: str) -> tuple[Reading, ...]:
         """Return every decomposition of a lower-case word into stems. Empty if the word is unknown."""
         found: list[Reading] = [(stem,) for stem in self._stems(word, 0)] if len(word) <= _WORD_MAX else []
-        if self._in_order and len(word) <= _COMPOUND_MAX:
+        if self._sorted_stems and len(word) <= _COMPOUND_MAX:
             for *parts, rest in self._splits(word, 0, -1, {}):
                 found += [(*parts, stem) for stem in self._stems(rest, LAST)] if parts else ()
         return tuple(found)
@@ -105,7 +105,7 @@ class Spelling:
             cut = len(word) - size if is_suffix else size
             for affix in each(self._affixes.get((is_suffix, word[cut:] if is_suffix else word[:cut]), ())):
                 stem = word[:cut] + affix.removed if is_suffix else affix.removed + word[cut:]
-                if _suits(affix, role) and affix.condition.search(stem):
+                if _is_allowed(affix, role) and affix.condition.search(stem):
                     yield stem, affix
 
     def _stems(self, word: str, role: int) -> list[str]:
@@ -117,39 +117,39 @@ class Spelling:
                     guesses.append((stem, "" if prefix.combines and suffix.combines else prefix.flag))
         return [stem for stem, _ in groupby(stem for stem, flag in guesses if self._has(stem, flag, role))]
 
-    def _goes_on(self, beginning: str) -> bool:
+    def _has_longer_stem(self, beginning: str) -> bool:
         """Whether some longer stem starts with `beginning`."""
-        at = bisect_right(self._in_order, beginning)
-        return at < len(self._in_order) and self._in_order[at].startswith(beginning)
+        at = bisect_right(self._sorted_stems, beginning)
+        return at < len(self._sorted_stems) and self._sorted_stems[at].startswith(beginning)
 
-    def _joints_from(self, word: str, at: int, *, only_there: bool) -> Iterator[int]:
+    def _split_positions(self, word: str, at: int, *, only_there: bool) -> Iterator[int]:
         """Yield the split positions that affixes allow: after a suffix, and before a prefix."""
-        for is_suffix, text in self._joints:
+        for is_suffix, text in self._split_affixes:
             found = word.find(text, at)
             if at + len(text) < len(word) and (found == at if only_there else found >= 0):
                 yield found + len(text) if is_suffix else at
 
-    def _splits(self, word: str, start: int, beyond: int, known: dict[tuple[int, int], list[Reading]]) -> list[Reading]:
+    def _splits(self, word: str, start: int, beyond: int, memo: dict[tuple[int, int], list[Reading]]) -> list[Reading]:
         """Return the ways to split `word[start:]` into stems followed by an unchecked remainder.
 
-        The first stem must extend past the index `beyond`. The split with the shortest stems comes first. `known`
+        The first stem must extend past the index `beyond`. The split with the shortest stems comes first. `memo`
         memoizes the results.
         """
-        if (start, beyond) in known:
-            return known[start, beyond]
-        ways: list[Reading] = [(word[start:],)]
+        if (start, beyond) in memo:
+            return memo[start, beyond]
+        splits: list[Reading] = [(word[start:],)]
         cuts: set[int] = set()
         for at in range(max(start, beyond), len(word)):
             yield_point()
-            goes_on, stem = self._goes_on(word[start:at]), word[start : at + 1]
-            for cut in self._joints_from(word, at, only_there=goes_on) if at > start else ():
+            has_longer, stem = self._has_longer_stem(word[start:at]), word[start : at + 1]
+            for cut in self._split_positions(word, at, only_there=has_longer) if at > start else ():
                 if cut not in cuts and (stems := self._stems(word[start:cut], MIDDLE)):
                     cuts.add(cut)
-                    ways += [(*stems, *rest) for rest in self._splits(word, cut, cut, known)]
-            if not goes_on:
+                    splits += [(*stems, *rest) for rest in self._splits(word, cut, cut, memo)]
+            if not has_longer:
                 break
             if beyond < at < len(word) - 1 and at + 1 not in cuts and self._has(stem, "", MIDDLE if start else FIRST):
-                shortest, *others = [(stem, *rest) for rest in self._splits(word, at + 1, -1, known)]
-                ways = [shortest, *ways[1:], *self._splits(word, start, at, known), *others]
+                shortest, *others = [(stem, *rest) for rest in self._splits(word, at + 1, -1, memo)]
+                splits = [shortest, *splits[1:], *self._splits(word, start, at, memo), *others]
                 break
-        return known.setdefault((start, beyond), ways[:_SPLITS_MAX])
+        return memo.setdefault((start, beyond), splits[:_SPLITS_MAX])

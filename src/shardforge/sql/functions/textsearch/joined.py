@@ -18,7 +18,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.textsearch import POSITION_MAX, TsVector, distinct_places, within_limit
 from shardforge.storage.rows.lexemes import LAZY_BYTES_MAX, Entry, LazyVector, StoredVector
 
-_JOINT_BYTES: Final = LAZY_BYTES_MAX // 16
+_LAZY_NODE_BYTES: Final = LAZY_BYTES_MAX // 16
 """The size charged for each lazy `||` or setweight, so that a loop cannot build a deep chain of them."""
 
 
@@ -39,7 +39,7 @@ class _Joined(LazyVector):
 
     def __init__(self, left: LazyVector, right: LazyVector) -> None:
         self.left, self.right = left, right
-        self.size, self._entries = left.size + right.size + _JOINT_BYTES, None
+        self.size, self._entries = left.size + right.size + _LAZY_NODE_BYTES, None
         self._shift: int | None = None
 
     def __bool__(self) -> bool:
@@ -61,7 +61,7 @@ class _Joined(LazyVector):
 
 def weighted(vector: TsVector, weight: int) -> TsVector:
     """Set the weight of all positions in a vector."""
-    if isinstance(vector, LazyVector) and vector.size + _JOINT_BYTES <= LAZY_BYTES_MAX:
+    if isinstance(vector, LazyVector) and vector.size + _LAZY_NODE_BYTES <= LAZY_BYTES_MAX:
         return _Weighted(vector, weight)
     return _with_weight(vector, weight)
 
@@ -73,7 +73,7 @@ class _Weighted(LazyVector):
 
     def __init__(self, vector: LazyVector, weight: int) -> None:
         self.vector, self._weight = vector, weight
-        self.size, self._entries = vector.size + _JOINT_BYTES, None
+        self.size, self._entries = vector.size + _LAZY_NODE_BYTES, None
 
     def __bool__(self) -> bool:
         return bool(self.vector)
@@ -116,21 +116,21 @@ def _last_position(vector: TsVector) -> int:
 
 def _merged(left: TsVector, right: TsVector, shift: int) -> Iterator[Entry]:
     """Merge the entries of two vectors in order, adding `shift` to the positions of the right one."""
-    step, beyond = shift << 2, (POSITION_MAX + 1 - shift) << 2
+    step, overflow_at = shift << 2, (POSITION_MAX + 1 - shift) << 2
     others = iter(each(left))
     other = next(others, None)
     for lexeme, places in each(right):
-        if places and places[-1] >= beyond:
-            moved = distinct_places(min(place + step, POSITION_MAX << 2 | place & 3) for place in places)
+        if places and places[-1] >= overflow_at:
+            shifted = distinct_places(min(place + step, POSITION_MAX << 2 | place & 3) for place in places)
         else:
-            moved = (places[0] + step,) if len(places) == 1 else tuple([place + step for place in places])
+            shifted = (places[0] + step,) if len(places) == 1 else tuple([place + step for place in places])
         while other is not None and other[0] <= lexeme:
             if other[0] == lexeme:
-                moved = distinct_places(other[1] + moved)
+                shifted = distinct_places(other[1] + shifted)
             else:
                 yield other
             other = next(others, None)
-        yield lexeme, moved
+        yield lexeme, shifted
     if other is not None:
         yield other
         yield from others

@@ -94,29 +94,29 @@ def _phrase(tree: Query, find: Find) -> _Found | None:
         return inner and inner._replace(negated=not inner.negated)
     left, right = _phrase(tree.left, find), _phrase(tree.right, find)
     if tree.op != "|" and ((left and left.nowhere) or (right and right.nowhere)):
-        return _NOWHERE_FOUND
+        return _NO_MATCH
     if left is None or right is None:
         return None
     if tree.op == "<>":
         step = tree.distance + right.width
-        return _both(_shifted(left, step), right, left.width + step)
+        return _intersect(_shifted(left, step), right, left.width + step)
     # An operand without matches has no width, so it does not shift the other operand's end positions.
     width = max(0 if left.nowhere else left.width, 0 if right.nowhere else right.width)
     left, right = _shifted(left, width - left.width), _shifted(right, width - right.width)
     if tree.op == "&":
-        return _both(left, right, width)
-    opposite = _both(left._replace(negated=not left.negated), right._replace(negated=not right.negated), width)
+        return _intersect(left, right, width)
+    opposite = _intersect(left._replace(negated=not left.negated), right._replace(negated=not right.negated), width)
     return opposite._replace(negated=not opposite.negated)
 
 
-_NOWHERE_FOUND: Final = _Found(frozenset(), False, 0)
+_NO_MATCH: Final = _Found(frozenset(), False, 0)
 
 
 def _shifted(found: _Found, step: int) -> _Found:
     return found._replace(ends=frozenset(end + step for end in found.ends)) if step else found
 
 
-def _both(left: _Found, right: _Found, width: int) -> _Found:
+def _intersect(left: _Found, right: _Found, width: int) -> _Found:
     if left.negated and right.negated:
         return _Found(left.ends | right.ends, True, width)
     if left.negated:
@@ -128,22 +128,22 @@ def _both(left: _Found, right: _Found, width: int) -> _Found:
 
 # ---------------------------------------------------------------- ranking
 
-_USUAL: Final = (single(0.1), single(0.2), single(0.4), 1.0)
+_DEFAULT_WEIGHTS: Final = (single(0.1), single(0.2), single(0.4), 1.0)
 """The default weights of D, C, B and A."""
-_NOWHERE: Final = (POSITION_MAX << 2,)
-_ALL_ONES: Final = 1.64493406685
+_UNKNOWN_POSITION: Final = (POSITION_MAX << 2,)
+_INVERSE_SQUARES_SUM: Final = 1.64493406685
 
 
 def _weights(given: Array | None) -> tuple[float, ...]:
     if given is None:
-        return _USUAL
+        return _DEFAULT_WEIGHTS
     if len(given.dims) != 1:
         raise QueryError("array of weight must be one-dimensional", "2202E")
     if len(given.elements) < 4:
         raise QueryError("array of weight is too short", "2202E")
     if None in given.elements:
         raise QueryError("array of weight must not contain nulls", "22004")
-    found = tuple(w if w >= 0 else usual for w, usual in zip(given.elements, _USUAL, strict=False))
+    found = tuple(w if w >= 0 else default for w, default in zip(given.elements, _DEFAULT_WEIGHTS, strict=False))
     if max(found) > 1:
         raise QueryError("weight out of range", "22023")
     return found
@@ -175,7 +175,7 @@ def _one_for_each_lexeme(query: str) -> list[Word]:
 
 
 @lru_cache(maxsize=256)
-def _distance(steps: int) -> float:
+def _distance_weight(steps: int) -> float:
     return single(1e-30) if steps > 100 else single(1.0 / (1.005 + 0.05 * math.exp(steps / 1.5 - 2)))
 
 
@@ -188,18 +188,18 @@ def _rank_any(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -
     for word in each(words):
         for _, places in entries_of(vector, word.lexeme, word.prefix):
             yield_point()
-            given = [weights[place & 3] for place in places or _NOWHERE]
+            given = [weights[place & 3] for place in places or _UNKNOWN_POSITION]
             sums = best = given[0]
             if len(given) > 1:
                 best = max(given)
                 for at, weight in enumerate(given[1:], 2):
                     sums = single(sums + single(weight / (at * at)))
                 sums = single(single(best + sums) - single(best / (given.index(best) + 1) ** 2))
-            total = single(total + sums / _ALL_ONES)
+            total = single(total + sums / _INVERSE_SQUARES_SUM)
     return single(total / len(words))
 
 
-def _rank_together(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
+def _rank_by_proximity(words: list[Word], vector: TsVector, weights: tuple[float, ...]) -> float:
     """Rank by proximity, pairing each matched lexeme with the last lexeme that each earlier word matched."""
     total = -1.0
     earlier: list[Places] = []
@@ -215,13 +215,13 @@ def _rank_together(words: list[Word], vector: TsVector, weights: tuple[float, ..
 
 
 def _nearness(places: Places, others: Places, weights: tuple[float, ...]) -> Iterator[float]:
-    for one in places or _NOWHERE:
+    for one in places or _UNKNOWN_POSITION:
         yield_point()
-        for other in each(others or _NOWHERE):
+        for other in each(others or _UNKNOWN_POSITION):
             steps = abs((one >> 2) - (other >> 2))
             if steps or not (places and others):
                 weight = single(weights[one & 3] * weights[other & 3])
-                yield single(math.sqrt(single(weight * _distance(steps or POSITION_MAX + 1))))
+                yield single(math.sqrt(single(weight * _distance_weight(steps or POSITION_MAX + 1))))
 
 
 def _length(vector: TsVector) -> int:
@@ -251,7 +251,7 @@ def rank(weights: Array | None, vector: TsVector, query: str, method: int = 0) -
         return 0.0
     words = _one_for_each_lexeme(query)
     together = isinstance(tree, BinaryOperator) and tree.op != "|" and len(words) > 1
-    found = _rank_together(words, vector, given) if together else _rank_any(words, vector, given)
+    found = _rank_by_proximity(words, vector, given) if together else _rank_any(words, vector, given)
     return _normalized(found, vector, method, single, base=math.log(2.0))
 
 
@@ -261,20 +261,20 @@ class _Occurrence(NamedTuple):
     words: frozenset[Word]
 
 
-def _covers(tree: Query, places: list[_Occurrence]) -> Iterator[tuple[int, int]]:
+def _covers(tree: Query, occurrences: list[_Occurrence]) -> Iterator[tuple[int, int]]:
     """Yield the (first, last) occurrence of each cover: a shortest extent that satisfies the query."""
 
-    def fulfilled(known: dict[Word, list[int]]) -> bool:
+    def satisfies(known: dict[Word, list[int]]) -> bool:
         yield_point()
         return holds(tree, lambda word: tuple(known[word]) if word in known else None)
 
     start = 0
-    while start < len(places):
+    while start < len(occurrences):
         known: dict[Word, list[int]] = {}
         last = -1
-        for at in range(start, len(places)):
-            _add(known, places[at])
-            if fulfilled(known):
+        for at in range(start, len(occurrences)):
+            _add(known, occurrences[at])
+            if satisfies(known):
                 last = at
                 break
         if last < 0:
@@ -282,8 +282,8 @@ def _covers(tree: Query, places: list[_Occurrence]) -> Iterator[tuple[int, int]]
         known = {}
         first = start
         for at in range(last, start - 1, -1):
-            _add(known, places[at])
-            if fulfilled(known):
+            _add(known, occurrences[at])
+            if satisfies(known):
                 first = at
                 break
         yield first, last
@@ -313,7 +313,7 @@ def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: 
     if not vector or tree is None:
         return 0.0
     places = _occurrences(vector, query)
-    total = spread = before = 0.0
+    total = spread = previous_middle = 0.0
     count = 0
     for first, last in _covers(tree, places):
         inverse = sum(inverses[place.weight] for place in places[first : last + 1])
@@ -321,9 +321,9 @@ def rank_by_covers(weights: Array | None, vector: TsVector, query: str, method: 
         noise = (end - begin) - (last - first)
         total += (last - first + 1) / inverse / (1 + (noise if noise >= 0 else (last - first) // 2))
         middle = (begin + end) / 2.0
-        if count and middle > before:
-            spread += 1.0 / (middle - before)
-        before, count = middle, count + 1
+        if count and middle > previous_middle:
+            spread += 1.0 / (middle - previous_middle)
+        previous_middle, count = middle, count + 1
     return _normalized(total, vector, method, float, base=1.0, spread=count / spread if spread else 0.0)
 
 

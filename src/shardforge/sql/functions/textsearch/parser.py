@@ -29,9 +29,9 @@ ASCII_WORD: Final = _KINDS["asciiword"]
 _TAG: Final = _KINDS["tag"]
 _TAG_BEGINS: Final = re.compile("<[A-Za-z/:_!?]")
 _DIGIT: Final = re.compile("[0-9]")
-_WITHOUT_CONTENT: Final = re.compile(r"<(?:script|style)[\s>]", re.IGNORECASE)
+_HIDDEN_START: Final = re.compile(r"<(?:script|style)[\s>]", re.IGNORECASE)
 """Tags whose content is not treated as text."""
-_END_OF_THOSE: Final = re.compile(r"</(?:script|style)[\s>]", re.IGNORECASE)
+_HIDDEN_END: Final = re.compile(r"</(?:script|style)[\s>]", re.IGNORECASE)
 
 
 class Token(NamedTuple):
@@ -181,13 +181,13 @@ def tokens(text: str) -> Iterator[Token]:
     """Yield the tokens of a text in order. A compound token is followed by its parts."""
     if text.isascii():
         return _tokens(text)
-    found = _tokens(letters.without_newer(text))
+    found = _tokens(letters.mask_unassigned(text))
     return (token._replace(text=text[token.start : token.end]) for token in found)
 
 
 def tokens_under_c(text: str) -> Iterator[Token]:
     """Yield the tokens under LC_CTYPE C, where the parser treats every non-ASCII character as a letter."""
-    found = _tokens(letters.within_ascii(text, "é"))
+    found = _tokens(letters.replace_non_ascii(text, "é"))
     return (token._replace(text=text[token.start : token.end]) for token in found)
 
 
@@ -204,7 +204,7 @@ def _tokens(text: str) -> Iterator[Token]:
                 yield Token(_kind_of_word(found[0], _WORDS), found[0], start, at)
             elif form == "tag":
                 yield Token(_TAG, found[0], start, at)
-                if (_END_OF_THOSE if hidden else _WITHOUT_CONTENT).match(found[0]):
+                if (_HIDDEN_END if hidden else _HIDDEN_START).match(found[0]):
                     hidden = not hidden
                     break
             elif form == "script":
@@ -230,10 +230,10 @@ def _parts(found: re.Match[str]) -> Iterator[Token]:
         yield Token(_KINDS["host"], found["url_host"], *found.span("url_host"))
         yield Token(_KINDS["url_path"], found["url_path"], *found.span("url_path"))
     else:
-        whole = found["hyphenated"]
-        yield Token(_kind_of_word(sliced.replaced(whole, "-", ""), _HYPHENATED), whole, *found.span("hyphenated"))
-        for place, part in enumerate(chain.from_iterable(sliced.fields(whole, "-"))):
-            if place:
+        compound = found["hyphenated"]
+        yield Token(_kind_of_word(sliced.replaced(compound, "-", ""), _HYPHENATED), compound, *found.span("hyphenated"))
+        for index, part in enumerate(chain.from_iterable(sliced.fields(compound, "-"))):
+            if index:
                 yield Token(BLANK, "-", start - 1, start)
             yield Token(_kind_of_word(part, _PARTS), part, start, start + len(part))
             start += len(part) + 1

@@ -77,19 +77,19 @@ def _query(node: _Node) -> Query:
     return right
 
 
-def _exchanged(node: _Node, target: _Node, substitute: _Node | None) -> _Node | None:
+def _substitute_node(node: _Node, target: _Node, substitute: _Node | None) -> _Node | None:
     """Substitute a node that equals the target, or the subset of its operands that equals the target's."""
     if node.key == target.key:
         return substitute
     if node.op != target.op or node.op not in _FLAT:
         return node
-    wanted, others = list(reversed(target.operands)), list[_Node]()
+    unmatched, others = list(reversed(target.operands)), list[_Node]()
     for operand in node.operands:
-        if wanted and operand.key == wanted[-1].key:
-            wanted.pop()
+        if unmatched and operand.key == unmatched[-1].key:
+            unmatched.pop()
         else:
             others.append(operand)
-    if wanted:
+    if unmatched:
         return node
     if substitute is not None:
         others.append(_sorted(substitute)._replace(new=True))
@@ -98,7 +98,7 @@ def _exchanged(node: _Node, target: _Node, substitute: _Node | None) -> _Node | 
 
 def _rewritten(node: _Node, target: _Node, substitute: _Node | None) -> _Node | None:
     """Replace every occurrence of the target in a node. Returns None if nothing is left."""
-    found = None if node.new else _exchanged(node, target, substitute)
+    found = None if node.new else _substitute_node(node, target, substitute)
     if node.new or found is None or found.new or found.word is not None:
         return node if node.new else found
     operands = [new for one in found.operands if (new := _rewritten(one, target, substitute)) is not None]

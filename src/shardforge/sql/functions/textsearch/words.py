@@ -22,9 +22,9 @@ from shardforge.sql.functions.textsearch.dictionaries import (
     Dictionaries,
     Dictionary,
     Found,
+    cached_lookup,
     dictionaries,
     dictionary,
-    found_by,
 )
 from shardforge.sql.functions.textsearch.parser import ASCII_WORD, BLANK, Token, tokens, tokens_under_c
 from shardforge.sql.types.base import revision_of
@@ -46,7 +46,7 @@ A database's revision is the cluster version whose results it reproduces.
 _BYTES_OF_CHARACTER_MAX: Final = 4
 _PIECE: Final = re.compile(" ?[^ ]++")
 """Matches a piece. It includes the preceding space, because a dot or tilde after a space does not start a path."""
-_REMEMBERED_MAX: Final = 40
+_CACHED_LENGTH_MAX: Final = 40
 """The maximum length of a piece whose words are cached."""
 _CONFIGURATIONS: Final = frozenset(CONFIGURATIONS.values())
 _DICTIONARIES: Final = frozenset(DICTIONARIES.values())
@@ -87,19 +87,19 @@ def configuration(context: EvalContext, oid: int) -> Configuration:
 
 
 @lru_cache(maxsize=256)
-def _keeping_dotted_i(known: Configuration) -> Configuration:
+def _keeping_dotted_i(config: Configuration) -> Configuration:
     """Return a variant that gives the results of release 0.6.0, for a database that 0.6.0 nodes may still write."""
-    return Configuration({kind: dictionaries(one.definitions, lower_keeping_dotted_i) for kind, one in known.items()})
+    return Configuration({kind: dictionaries(one.definitions, lower_keeping_dotted_i) for kind, one in config.items()})
 
 
 @lru_cache(maxsize=256)
-def under_c(known: Configuration) -> Configuration:
+def under_c(config: Configuration) -> Configuration:
     """Return a variant for LC_CTYPE C, which folds the case of ASCII letters only. Raises: 0A000."""
-    for template, _, _ in (definition for one in known.values() for definition in one.definitions):
+    for template, _, _ in (definition for one in config.values() for definition in one.definitions):
         if template in ("ispell", "synonym"):  # their files are read with Unicode case folding
             hint = "Create the database with LC_CTYPE 'C.UTF-8', which has the same sort order."
             raise unsupported(f"text search template {template} in a database with LC_CTYPE C", hint=hint)
-    return _UnderC({kind: dictionaries(one.definitions, ascii_lower) for kind, one in known.items()})
+    return _UnderC({kind: dictionaries(one.definitions, ascii_lower) for kind, one in config.items()})
 
 
 def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
@@ -136,13 +136,13 @@ def words(known: Configuration, text: str) -> Iterator[tuple[Found, int]]:
     found = (
         word
         for piece in each(_PIECE.findall(text))
-        for word in (_remembered(known, piece) if len(piece) <= _REMEMBERED_MAX else _found_in(known, piece))
+        for word in (_cached_piece_words(known, piece) if len(piece) <= _CACHED_LENGTH_MAX else _found_in(known, piece))
     )
     return zip(found, count(1))
 
 
 @lru_cache(maxsize=1 << 15)
-def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
+def _cached_piece_words(known: Configuration, piece: str) -> tuple[Found, ...]:
     """Return the cached words of a short piece. Most pieces are one plain word, which bypasses the parser."""
     word, responsible = piece.lstrip(" "), known.get(ASCII_WORD)
     if responsible is None or not (word.isascii() and word.isalpha()):
@@ -151,15 +151,15 @@ def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
     return () if found is None else (found,)
 
 
-def _found_in(known: Configuration, text: str) -> Iterator[Found]:
+def _found_in(config: Configuration, text: str) -> Iterator[Found]:
     """Yield the dictionary results for the tokens of a text."""
-    for number, token in enumerate(known.tokens(text), 1):
+    for number, token in enumerate(config.tokens(text), 1):
         if number % ROWS == 0:
             yield_point()
-        responsible = known.get(token.kind)
-        if responsible is None or _is_too_long(token.text):
+        chain = config.get(token.kind)
+        if chain is None or _is_too_long(token.text):
             continue
-        found = found_by(responsible, token.text)
+        found = cached_lookup(chain, token.text)
         if found is not None:
             yield found
 

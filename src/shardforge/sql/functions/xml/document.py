@@ -46,7 +46,7 @@ class Kind(IntEnum):
 
 
 TEXTS: Final = (Kind.TEXT, Kind.CDATA)
-_OUTSIDE: Final = (Kind.ATTRIBUTE, Kind.NAMESPACE)
+_NON_CHILD_KINDS: Final = (Kind.ATTRIBUTE, Kind.NAMESPACE)
 """Node kinds that have a parent but are not among its children."""
 
 
@@ -112,7 +112,7 @@ class Document:
 
     def children(self, node: int) -> Iterator[int]:
         """The children of a node."""
-        return self._side_by_side(node + 1, self.ends[node])
+        return self._siblings_from(node + 1, self.ends[node])
 
     def descendants(self, node: int) -> Iterator[int]:
         """The descendants of a node."""
@@ -126,14 +126,14 @@ class Document:
 
     def following_siblings(self, node: int) -> Iterable[int]:
         """The later children of a node's parent."""
-        if self.kinds[node] in _OUTSIDE:
+        if self.kinds[node] in _NON_CHILD_KINDS:
             return ()
-        return self._side_by_side(self.ends[node], self.ends[self.parents[node]])
+        return self._siblings_from(self.ends[node], self.ends[self.parents[node]])
 
     def preceding_siblings(self, node: int) -> Iterator[int]:
         """The earlier children of a node's parent, the nearest first."""
         parent = self.parents[node]
-        while self.kinds[node] not in _OUTSIDE and node - 1 > parent:
+        while self.kinds[node] not in _NON_CHILD_KINDS and node - 1 > parent:
             yield_point()
             node -= 1
             while self.parents[node] != parent:
@@ -162,12 +162,12 @@ class Document:
         return self._namespaces.get(node, [])
 
     def _in_tree(self, node: int) -> int:
-        return self.parents[node] if self.kinds[node] in _OUTSIDE else node
+        return self.parents[node] if self.kinds[node] in _NON_CHILD_KINDS else node
 
     def _without_attributes(self, nodes: range) -> Iterator[int]:
         return (node for node in each(nodes) if self.kinds[node] != Kind.ATTRIBUTE)
 
-    def _side_by_side(self, node: int, end: int) -> Iterator[int]:
+    def _siblings_from(self, node: int, end: int) -> Iterator[int]:
         while node < end:
             yield_point()
             if self.kinds[node] != Kind.ATTRIBUTE:
@@ -210,13 +210,13 @@ def read_document(text: str) -> Document:
             yield_point()
         parser.Parse("", True)
     except expat.ExpatError as error:
-        raise _unreadable(f"line {error.lineno}: {expat.ErrorString(error.code)}") from None
+        raise _parse_error(f"line {error.lineno}: {expat.ErrorString(error.code)}") from None
     document = reader.document
     document.ends[ROOT] = len(document.kinds)
     return document
 
 
-def _unreadable(detail: str) -> QueryError:
+def _parse_error(detail: str) -> QueryError:
     return QueryError("could not parse XML document", "2200M", detail=detail)
 
 
@@ -235,7 +235,7 @@ class _Reader:
     def open(self, tag: str, attributes: dict[str, str]) -> None:
         self.end_text()
         if len(self._open) > _DEPTH_MAX:
-            raise _unreadable(f"The document has more than {_DEPTH_MAX} levels.")
+            raise _parse_error(f"The document has more than {_DEPTH_MAX} levels.")
         document = self.document
         element = document.add(Kind.ELEMENT, self._open[-1])
         self._open.append(element)
@@ -254,9 +254,9 @@ class _Reader:
     def _declare(self, element: int, attribute: str, uri: str) -> None:
         prefix = attribute.partition(":")[2]
         if prefix and not uri:
-            raise _unreadable(f"{attribute}: Empty XML namespace is not allowed")
+            raise _parse_error(f"{attribute}: Empty XML namespace is not allowed")
         if _URI.fullmatch(uri) is None:
-            raise _unreadable(f"{attribute}: '{uri}' is not a valid URI")
+            raise _parse_error(f"{attribute}: '{uri}' is not a valid URI")
         if prefix != "xml":
             self.document.declarations.setdefault(element, {})[prefix] = uri
 
@@ -264,7 +264,7 @@ class _Reader:
         prefix, _, local = written.rpartition(":")
         uri = self._uri(prefix) if prefix or has_default else ""
         if prefix and not uri:
-            raise _unreadable(f"Namespace prefix {prefix} on {local} is not defined")
+            raise _parse_error(f"Namespace prefix {prefix} on {local} is not defined")
         if (written, uri) not in self._names:
             self._names[written, uri] = Name(prefix, local, uri)
         return self._names[written, uri]

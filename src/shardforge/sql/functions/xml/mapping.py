@@ -70,16 +70,16 @@ class _Writer:
     def schema(self, name: str) -> str:
         self._context.catalog.snapshot.schema_for_lookup(name, ())
         tables = self._tables(name)
-        described = (
+        xml_schema = (
             "" if self._schemas is None else self._schemas.of_schema(name, tables, self._columns({name: tables}))
         )
-        return self._whole(described, self._group(name, self._top, described, self._contents(name, tables)))
+        return self._output(xml_schema, self._group(name, self._top, xml_schema, self._contents(name, tables)))
 
     def database(self) -> str:
         tables = {name: self._tables(name) for name in self._names(_SCHEMAS)}
-        described = "" if self._schemas is None else self._schemas.of_database(list(tables), self._columns(tables))
+        xml_schema = "" if self._schemas is None else self._schemas.of_database(list(tables), self._columns(tables))
         schemas = (self._group(name, "", "", self._contents(name, tables[name])) for name in tables)
-        return self._whole(described, self._group(self._context.session.database, self._top, described, schemas))
+        return self._output(xml_schema, self._group(self._context.session.database, self._top, xml_schema, schemas))
 
     def _names(self, query: str) -> list[str]:
         return [name for (name,) in self._context.session.routines.query(query)[1]]
@@ -98,13 +98,13 @@ class _Writer:
     def _contents(self, schema: str, tables: list[str]) -> Iterator[Iterator[str]]:
         return (self._rows(self._table(schema, name, with_rows=True), "", "") for name in tables)
 
-    def _whole(self, described: str, data: Iterator[str]) -> str:
+    def _output(self, described: str, data: Iterator[str]) -> str:
         return sliced.grown(data) if self._with_data else described
 
     def _result(self, source: _Source) -> str:
-        described = "" if self._schemas is None else self._schemas.of_table(source.name, source.columns)
+        xml_schema = "" if self._schemas is None else self._schemas.of_table(source.name, source.columns)
         attributes = self._namespaces if self._style.is_forest else self._top
-        return self._whole(described, self._rows(source, attributes, described))
+        return self._output(xml_schema, self._rows(source, attributes, xml_schema))
 
     def _group(self, name: str, attributes: str, described: str, parts: Iterable[Iterator[str]]) -> Iterator[str]:
         tag = xml_name(name, column=True)

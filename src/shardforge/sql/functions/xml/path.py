@@ -23,13 +23,13 @@ from shardforge.sql.functions.xml.path_values import (
     node_set,
 )
 
-_OF_TYPE: Final = {
+_KINDS_BY_NODE_TYPE: Final = {
     "node": tuple(Kind),
     "text": TEXTS,
     "comment": (Kind.COMMENT,),
     "processing-instruction": (Kind.INSTRUCTION,),
 }
-_NAMED_ON: Final = {"attribute": Kind.ATTRIBUTE, "namespace": Kind.NAMESPACE}
+_PRINCIPAL_KINDS: Final = {"attribute": Kind.ATTRIBUTE, "namespace": Kind.NAMESPACE}
 """The node kind that a name test selects on these axes. On all other axes it selects elements."""
 
 
@@ -52,7 +52,7 @@ class Evaluator:
             case Path(start, steps):
                 nodes = [focus.node] if start is None else as_nodes(self._value(start, focus))
                 for step in steps:
-                    nodes = node_set(self._reached(step, nodes))
+                    nodes = node_set(self._apply_step(step, nodes))
                 return nodes
             case Chain():
                 return self._chain(term, focus)
@@ -80,12 +80,12 @@ class Evaluator:
                 value = applied(self.document, sign, value, self._value(operand, focus))
         return value
 
-    def _reached(self, step: Step, starts: list[int]) -> Iterator[int]:
+    def _apply_step(self, step: Step, starts: list[int]) -> Iterator[int]:
         """Yield the nodes that a step selects from the start nodes, possibly with duplicates."""
         if step.prefix and step.prefix not in self._namespaces:
             raise failure("Undefined namespace prefix")
         document, axis = self.document, AXES[step.axis]
-        kinds = _OF_TYPE.get(step.node_type) or (_NAMED_ON.get(step.axis, Kind.ELEMENT),)
+        kinds = _KINDS_BY_NODE_TYPE.get(step.node_type) or (_PRINCIPAL_KINDS.get(step.axis, Kind.ELEMENT),)
         uri, any_local = self._namespaces.get(step.prefix, ""), step.local == "*"
         any_uri = any_local and not step.prefix
 
@@ -101,14 +101,14 @@ class Evaluator:
     def _kept(self, nodes: Iterable[int], predicates: tuple[Term, ...]) -> Iterable[int]:
         for predicate in predicates:
             if isinstance(predicate, float):  # stop early for a position, as in `following-sibling::a[1]`
-                is_place = predicate.is_integer() and 1 <= predicate < 2**31
-                nodes = list(islice(nodes, int(predicate) - 1, int(predicate))) if is_place else []
+                is_position = predicate.is_integer() and 1 <= predicate < 2**31
+                nodes = list(islice(nodes, int(predicate) - 1, int(predicate))) if is_position else []
             else:
                 tested = list(nodes)
                 nodes = [
                     node
-                    for place, node in enumerate(tested, 1)
-                    if self._holds(predicate, Focus(self.document, node, place, len(tested)))
+                    for position, node in enumerate(tested, 1)
+                    if self._holds(predicate, Focus(self.document, node, position, len(tested)))
                 ]
         return nodes
 

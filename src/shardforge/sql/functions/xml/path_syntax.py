@@ -99,21 +99,21 @@ class Variable:
 
 Term = str | float | Path | Root | Filter | Union | Chain | Call | Variable
 
-_ALL_BELOW: Final = Step("descendant-or-self", "node")
+_DESCENDANT_OR_SELF: Final = Step("descendant-or-self", "node")
 
 
 def parse_path(text: str, sqlstate: str) -> Term:
     """Parse an expression. Raises: `sqlstate` for a syntax error, 54000, 54001."""
     if len(text) > _LENGTH_MAX:
         raise QueryError(f"XPath expression is longer than {_LENGTH_MAX} characters", "54000")
-    return (_remembered if len(text) <= _CACHED_LENGTH else _parsed)(text, sqlstate)
+    return (_parsed_cached if len(text) <= _CACHED_LENGTH else _parsed)(text, sqlstate)
 
 
 def _parsed(text: str, sqlstate: str) -> Term:
     return _Parser(text, sqlstate).whole()
 
 
-_remembered: Final = lru_cache(maxsize=256)(_parsed)
+_parsed_cached: Final = lru_cache(maxsize=256)(_parsed)
 
 
 def number_of(found: re.Match[str]) -> float:
@@ -239,7 +239,7 @@ class _Parser:
             elif step.axis == "child" and not step.predicates:  # one descendant step selects the same nodes
                 steps.append(replace(step, axis="descendant"))
             else:
-                steps += [_ALL_BELOW, step]
+                steps += [_DESCENDANT_OR_SELF, step]
             separator = self._take("//", "/")
         return tuple(steps)
 

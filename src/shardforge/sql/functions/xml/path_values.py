@@ -142,10 +142,10 @@ def _any_in_order(sign: str, lefts: Iterable[float], rights: Iterable[float]) ->
 
 
 def _any_pair(sign: str, lefts: Iterable[Any], rights: Iterable[Any]) -> bool:
-    different = key_set(rights)
+    distinct = key_set(rights)
     if sign == "=":  # a set lookup would match NaN by identity
-        return any(one in different and not (isinstance(one, float) and math.isnan(one)) for one in lefts)
-    return any(one != other for one in lefts for other in different)
+        return any(one in distinct and not (isinstance(one, float) and math.isnan(one)) for one in lefts)
+    return any(one != other for one in lefts for other in distinct)
 
 
 # ---------------------------------------------------------------- functions
@@ -178,7 +178,7 @@ def _rounded(number: float) -> float:
     return math.copysign(below + (number - below >= 0.5), number)
 
 
-def _whole(function: Callable[[float], int], number: float) -> float:
+def _to_integral(function: Callable[[float], int], number: float) -> float:
     return math.copysign(function(number), number) if math.isfinite(number) else number
 
 
@@ -192,8 +192,8 @@ def _substring(_focus: Focus, text: str, start: float, length: float | None = No
 
 def _translate(_focus: Focus, text: str, old: str, new: str) -> str:
     table: dict[int, str] = {}
-    for place in each(range(len(old))):
-        table.setdefault(ord(old[place]), new[place : place + 1])
+    for index in each(range(len(old))):
+        table.setdefault(ord(old[index]), new[index : index + 1])
     return sliced.translated(text, table)
 
 
@@ -242,8 +242,8 @@ _FUNCTIONS: Final[dict[str, tuple[str, Callable[..., Value]]]] = {
     "lang": ("s", _is_in_language),
     "number": ("n.", lambda focus, number: number),
     "sum": ("l", _sum),
-    "floor": ("n", lambda focus, number: _whole(math.floor, number)),
-    "ceiling": ("n", lambda focus, number: _whole(math.ceil, number)),
+    "floor": ("n", lambda focus, number: _to_integral(math.floor, number)),
+    "ceiling": ("n", lambda focus, number: _to_integral(math.ceil, number)),
     "round": ("n", lambda focus, number: _rounded(number)),
 }
 """Maps each function to its signature and implementation.

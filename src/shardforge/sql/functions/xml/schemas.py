@@ -81,7 +81,7 @@ class SchemaWriter:
 
     def of_table(self, name: tuple[str, ...], columns: Sequence[ResultColumn]) -> str:
         """Write the schema for a table, named by (schema, table), or for other rows if `name` is empty."""
-        row, table = (self._dotted(kind, *name) if name else kind for kind in ("RowType", "TableType"))
+        row, table = (self._qualified_name(kind, *name) if name else kind for kind in ("RowType", "TableType"))
         optional = 'nillable="true"' if self._style.with_nulls else 'minOccurs="0"'
         fields = (
             f'<xsd:element name="{xml_name(column.name, column=True)}" type="{self._type(self._declared(column)).name}"'
@@ -90,32 +90,32 @@ class SchemaWriter:
         )
         parts = [_complex(f'name="{row}"', "sequence", fields)]
         if self._style.is_forest:
-            return self._whole(columns, parts, _element(name[1] if name else "row", row))
+            return self._schema_document(columns, parts, _element(name[1] if name else "row", row))
         parts.append(_complex(f'name="{table}"', "sequence", [_element("row", row, _MANY)]))
-        return self._whole(columns, parts, _element(name[1] if name else "table", table))
+        return self._schema_document(columns, parts, _element(name[1] if name else "table", table))
 
     def of_schema(self, name: str, tables: Sequence[str], columns: Sequence[ResultColumn]) -> str:
         """Write the XML Schema for an SQL schema whose tables have these columns."""
         group, kind, count = ("sequence", "RowType", _MANY) if self._style.is_forest else ("all", "TableType", "")
-        own = self._dotted("SchemaType", name)
-        members = (_element(table, self._dotted(kind, name, table), count) for table in tables)
-        return self._whole(columns, [_complex(f'name="{own}"', group, members)], _element(name, own))
+        own = self._qualified_name("SchemaType", name)
+        members = (_element(table, self._qualified_name(kind, name, table), count) for table in tables)
+        return self._schema_document(columns, [_complex(f'name="{own}"', group, members)], _element(name, own))
 
     def of_database(self, schemas: Sequence[str], columns: Sequence[ResultColumn]) -> str:
         """Write the XML Schema for the session's database, whose tables have these columns."""
-        own = self._dotted("CatalogType")
-        members = (_element(schema, self._dotted("SchemaType", schema)) for schema in schemas)
-        top = _element(self._context.session.database, own)
-        return self._whole(columns, [_complex(f'name="{own}"', "all", members)], top)
+        type_name = self._qualified_name("CatalogType")
+        members = (_element(schema, self._qualified_name("SchemaType", schema)) for schema in schemas)
+        top = _element(self._context.session.database, type_name)
+        return self._schema_document(columns, [_complex(f'name="{type_name}"', "all", members)], top)
 
-    def _whole(self, columns: Sequence[ResultColumn], parts: list[str], top: str) -> str:
+    def _schema_document(self, columns: Sequence[ResultColumn], parts: list[str], top: str) -> str:
         start = '<xsd:schema\n    xmlns:xsd="http://www.w3.org/2001/XMLSchema"'
         if self._style.namespace:
             start += f'\n   {attribute("targetNamespace", self._style.namespace)}\n    elementFormDefault="qualified"'
         used = dict.fromkeys([*map(self._declared, columns), *(column.type for column in columns)])
         return "\n\n".join([f"{start}>", *map(self._definition, used), *parts, top, "</xsd:schema>"])
 
-    def _dotted(self, kind: str, *names: str) -> str:
+    def _qualified_name(self, kind: str, *names: str) -> str:
         escaped = (xml_name(name, column=True) for name in (self._context.session.database, *names))
         return ".".join([kind, *(name.replace(".", "_x002E_") for name in escaped)])
 
@@ -130,8 +130,8 @@ class SchemaWriter:
             return _Type("_".join([_NAMES[oid], *re.findall(r"-?\d+", format_type(oid, typmod))]))
         if oid not in self._types:
             ((schema, name, base, modifier),) = self._context.session.routines.query(_TYPE.format(oid))[1]
-            own = self._dotted("Domain" if base else "UDT", schema, name)
-            self._types[oid] = _Type(own, self._type(base, modifier).name if base else "")
+            type_name = self._qualified_name("Domain" if base else "UDT", schema, name)
+            self._types[oid] = _Type(type_name, self._type(base, modifier).name if base else "")
         return self._types[oid]
 
     def _definition(self, oid: int) -> str:

@@ -22,7 +22,7 @@ from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.registry import is_array, type_by_oid
 from shardforge.sql.types.xml import declaration, declaration_end, declared, option_of, parse_xml, problem_of
 
-_MOMENTS: Final = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
+_DATETIME_TYPES: Final = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
 _ESCAPES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#x0d;"})
 _IN_TEXT_NODES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "\r": "&#13;"})
 _IN_ATTRIBUTES: Final = str.maketrans(
@@ -54,28 +54,28 @@ def element_text(name: str, attributes: Sequence[str], content: Sequence[str]) -
 
 def joined(parts: Sequence[str]) -> str:
     """Concatenate XML values under one declaration, which keeps the properties that all of them agree on."""
-    versions, alone = map(set, zip(*map(declared, parts), strict=True))
-    first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in alone else min(alone))
+    versions, standalone = map(set, zip(*map(declared, parts), strict=True))
+    first = declaration(versions.pop() if len(versions) == 1 else "", "" if "" in standalone else min(standalone))
     return sliced.enclosed(first, list(map(_without_declaration, parts)), "", "")
 
 
-def with_declaration(text: str, version: str, alone: str | None) -> str:
-    """XMLROOT: replace a value's declaration. The existing `standalone` is kept if `alone` is None."""
-    first = declaration(version, declared(text)[1] if alone is None else alone)
-    return _both(first, text[declaration_end(text) :])
+def with_declaration(text: str, version: str, standalone: str | None) -> str:
+    """XMLROOT: replace a value's declaration. The existing `standalone` is kept if `standalone` is None."""
+    first = declaration(version, declared(text)[1] if standalone is None else standalone)
+    return _concat(first, text[declaration_end(text) :])
 
 
 def _without_declaration(text: str) -> str:
     start = text.find("<?xml")
     while start >= 0:
         if (end := declaration_end(text, start)) > start:
-            return _both(text[:start], text[end:])
+            return _concat(text[:start], text[end:])
         yield_point()
         start = text.find("<?xml", start + 1)
     return text
 
 
-def _both(left: str, right: str) -> str:
+def _concat(left: str, right: str) -> str:
     return sliced.enclosed("", (left, right), "", "")
 
 
@@ -94,13 +94,13 @@ def text_writer(oid: int, *, escape: bool) -> Callable[[TypeSettings, Any], str]
         return lambda settings, value: "true" if value else "false"
     if oid == oids.BYTEA:
         return lambda settings, value: sliced.grown(
-            some.hex().upper() if option_of(settings, "xmlbinary") == "hex" else b64encode(some).decode()
-            for some in sliced.slices(value, 3 * sliced.SMALL)
+            chunk.hex().upper() if option_of(settings, "xmlbinary") == "hex" else b64encode(chunk).decode()
+            for chunk in sliced.slices(value, 3 * sliced.SMALL)
         )
 
     def text(settings: TypeSettings, value: Any) -> str:
         found = plain(settings, value)
-        if oid in _MOMENTS and found.endswith("infinity"):
+        if oid in _DATETIME_TYPES and found.endswith("infinity"):
             what = "date" if oid == oids.DATE else "timestamp"
             detail = f"XML does not support infinite {what} values."
             raise QueryError(f"{what} out of range", "22008", detail=detail)
@@ -142,7 +142,7 @@ def xmlcomment(text: str) -> str:
 @implements("xmlconcat2")
 def xmlconcat2(left: str | None, right: str | None) -> str | None:
     """Concatenate two XML values, skipping NULL."""
-    return left if right is None else right if left is None else _both(left, right)
+    return left if right is None else right if left is None else _concat(left, right)
 
 
 @implements("xml_is_well_formed_content")

@@ -40,9 +40,9 @@ def order_by_effects(context: PlanContext, graph: Graph) -> None:
             inputs[number] = replace(inputs[number], waits=True)
         elif follows and not (readers and changes & SETTING):
             for earlier in range(number):
-                _put_behind(graph, number, earlier)
+                _order_after(graph, number, earlier)
         for reader in readers:
-            _put_behind(graph, reader, number)
+            _order_after(graph, reader, number)
 
 
 def effects_in(context: PlanContext, relation: Relation) -> list[Any]:
@@ -71,19 +71,19 @@ def _has_one_row(context: PlanContext, item: Input) -> bool:
     return not walk.has(item.relation, tree.Scan) or is_single(context.build(item.relation, ALL))
 
 
-def _put_behind(graph: Graph, later: int, earlier: int) -> None:
+def _order_after(graph: Graph, later: int, earlier: int) -> None:
     """Require input `later` to follow input `earlier`, unless it already has to precede it."""
-    if later != graph.first and later not in _needed(graph, earlier):
+    if later != graph.first and later not in _predecessors(graph, earlier):
         item = graph.inputs[later]
         graph.inputs[later] = replace(item, needs=item.needs | {earlier}, waits=True)
 
 
-def _needed(graph: Graph, number: int) -> set[int]:
+def _predecessors(graph: Graph, number: int) -> set[int]:
     """Return the inputs that must precede an input, directly or transitively."""
     found: set[int] = set()
-    coming = [number]
-    while coming:
-        new = graph.inputs[coming.pop()].needs - found
+    pending = [number]
+    while pending:
+        new = graph.inputs[pending.pop()].needs - found
         found |= new
-        coming += new
+        pending += new
     return found

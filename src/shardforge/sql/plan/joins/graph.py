@@ -15,8 +15,8 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.logical import Relation, columns_of, free_columns, is_repeatable, passing_on
-from shardforge.sql.plan.uniqueness import has_one_partner
+from shardforge.sql.plan.logical import Relation, columns_of, free_columns, is_repeatable, pass_through
+from shardforge.sql.plan.uniqueness import has_at_most_one_match
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,20 +57,20 @@ class Graph:
 
     def needed_by(self, columns: set[ColumnId] | frozenset[ColumnId]) -> frozenset[int]:
         """Return the inputs that produce these columns."""
-        makers = (n for n, item in enumerate(self.inputs) if item.kind not in ("semi", "anti"))
-        return frozenset(n for n in makers if not self.inputs[n].columns.isdisjoint(columns))
+        producers = (n for n, item in enumerate(self.inputs) if item.kind not in ("semi", "anti"))
+        return frozenset(n for n in producers if not self.inputs[n].columns.isdisjoint(columns))
 
 
 def graph_of(join: tree.Join, *, reorders: bool) -> Graph:
     """Build the graph of a join. If `reorders`, the joins below it are flattened too."""
     graph = Graph()
     _add_join(graph, join, reorders=reorders)
-    if not reorders or not _is_free(join):
+    if not reorders or not _may_reorder(join):
         graph.first = 0
     return graph
 
 
-def _is_free(join: tree.Join) -> bool:
+def _may_reorder(join: tree.Join) -> bool:
     """Whether a join may be reordered, because it does not matter how often its condition or lateral side runs."""
     return not walk.is_volatile(join.condition) and (not join.lateral or is_repeatable(join.right))
 
@@ -81,8 +81,8 @@ def _add(graph: Graph, relation: Relation, *, reorders: bool) -> None:
     join = relation
     if isinstance(relation, tree.Filter) and not walk.is_volatile(relation.condition):
         join, conditions = relation.input, walk.conjuncts(relation.condition)
-    is_open = reorders and isinstance(join, tree.Join) and join.kind not in ("full", "right") and _is_free(join)
-    if is_open and all(map(walk.references, conditions)):  # a column-free condition is evaluated once, above
+    may_flatten = reorders and isinstance(join, tree.Join) and join.kind not in ("full", "right") and _may_reorder(join)
+    if may_flatten and all(map(walk.references, conditions)):  # a column-free condition is evaluated once, above
         _add_join(graph, join, reorders=True)
         graph.conditions += [Condition(part, graph.needed_by(walk.references(part))) for part in conditions]
     else:
@@ -90,17 +90,17 @@ def _add(graph: Graph, relation: Relation, *, reorders: bool) -> None:
 
 
 def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
-    reorders = reorders and _is_free(join)
+    reorders = reorders and _may_reorder(join)
     _add(graph, join.left, reorders=reorders)
     conditions = walk.conjuncts(join.condition)
-    taken = graph.needed_by(free_columns(join.right)) if join.lateral else frozenset()
+    lateral_needs = graph.needed_by(free_columns(join.right)) if join.lateral else frozenset()
     columns = frozenset(columns_of(join.right))
     if join.kind not in ("inner", "cross"):
-        needs = taken | graph.needed_by(walk.references(tuple(conditions)) - columns)
-        graph.inputs.append(Input(join.right, columns, join.kind, tuple(conditions), bool(taken), needs))
+        needs = lateral_needs | graph.needed_by(walk.references(tuple(conditions)) - columns)
+        graph.inputs.append(Input(join.right, columns, join.kind, tuple(conditions), bool(lateral_needs), needs))
         return
-    if taken:
-        graph.inputs.append(Input(join.right, columns, lateral=True, needs=taken))
+    if lateral_needs:
+        graph.inputs.append(Input(join.right, columns, lateral=True, needs=lateral_needs))
     else:
         _add(graph, join.right, reorders=reorders)
     everything = frozenset(range(len(graph.inputs)))
@@ -115,8 +115,8 @@ def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
     That must not duplicate left rows. If the join has only equalities, the right side is reduced to its distinct join
     keys. Otherwise it must already have at most one match for each left row.
     """
-    is_free = graph.first is None and not any(item.waits for item in graph.inputs)
-    for number, item in enumerate(graph.inputs if is_free else ()):
+    may_reorder = graph.first is None and not any(item.waits for item in graph.inputs)
+    for number, item in enumerate(graph.inputs if may_reorder else ()):
         sides = [_sides(condition, item.columns) for condition in item.own]
         if item.kind != "semi" or item.lateral or not sides:
             continue
@@ -131,7 +131,7 @@ def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
             args = tuple(tree.ColumnRef(column, arg.type, arg.typmod) if arg is value else arg for arg in call.args)
             conditions.append(Condition(replace(call, args=args), graph.needed_by(walk.references(args)) | {number}))
         columns = tuple(column for column, _ in outputs)
-        values = tree.Project(tree.Distinct(tree.Project(item.relation, outputs)), passing_on(columns))
+        values = tree.Project(tree.Distinct(tree.Project(item.relation, outputs)), pass_through(columns))
         inputs = [Input(values, frozenset(columns)) if other is item else other for other in graph.inputs]
         yield Graph(inputs, conditions, first=number)
 
@@ -140,10 +140,10 @@ def _as_inner(graph: Graph, number: int) -> Iterator[Graph]:
     """Yield a graph that starts with a semi join's right side as an inner input, if each row has at most one match."""
     item = graph.inputs[number]
     is_copy = any(other is not item and not other.columns.isdisjoint(item.columns) for other in graph.inputs)
-    if not is_copy and has_one_partner(item.relation, walk.conjunction(list(item.own))):
+    if not is_copy and has_at_most_one_match(item.relation, walk.conjunction(list(item.own))):
         inputs = [Input(item.relation, item.columns) if other is item else other for other in graph.inputs]
-        own = [Condition(part, graph.needed_by(walk.references(part)) | {number}) for part in item.own]
-        yield Graph(inputs, graph.conditions + own, first=number)
+        join_conditions = [Condition(part, graph.needed_by(walk.references(part)) | {number}) for part in item.own]
+        yield Graph(inputs, graph.conditions + join_conditions, first=number)
 
 
 def _sides(condition: Expression, columns: frozenset[ColumnId]) -> tuple[tree.Call, Expression] | None:

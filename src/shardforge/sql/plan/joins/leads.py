@@ -29,7 +29,7 @@ COST_MIN: Final = limits.declare(__name__, "COST_MIN", 2000, small=1)
 FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
 """The row count that a rival plan assumes for its first input."""
 RIVALS_MAX: Final = 2
-_OVER_THEIR_INPUT: Final = (
+_PASS_THROUGH: Final = (
     nodes.Race,
     nodes.Lead,
     nodes.Limit,
@@ -71,30 +71,30 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     return best
 
 
-def _with_counts(best: Node, own: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
+def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
     plans, counts = [best], list[Count]()
     for first, join in beginnings[:RIVALS_MAX]:
         rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
-        if rival is not None and (most := int(FEW * cost / rival.cost / 2)) >= FEW:
-            counts += [_count(measure, most, len(plans)) for measure in _measures(first)]
+        if rival is not None and (limit := int(FEW * cost / rival.cost / 2)) >= FEW:
+            counts += [_count(measure, limit, len(plans)) for measure in _measures(first)]
             plans.append(rival)
     if not counts:
         return best
     # Count the first input of the best plan too, because it may be even smaller than those of the rivals.
-    limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in own)
-    counts[:0] = [_count(measure, most, 0) for measure, most in limited if most >= FEW]
+    limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in best_measures)
+    counts[:0] = [_count(measure, limit, 0) for measure, limit in limited if limit >= FEW]
     columns = tuple(column for column in best.columns if all(column in plan.columns for plan in plans))
-    alike = tuple(steps.with_columns(plan, columns) for plan in plans)
-    return nodes.Lead(columns=columns, plans=alike, counts=tuple(counts), **steps.streaming(best))
+    aligned = tuple(steps.with_columns(plan, columns) for plan in plans)
+    return nodes.Lead(columns=columns, plans=aligned, counts=tuple(counts), **steps.streaming(best))
 
 
 def _may_be_few(context: PlanContext, node: Node) -> bool:
     scans = chain(*_measures(node)) if node.rows >= 2 * FEW else ()
-    return any(_is_guess(scan.access) and context.estimates.is_measured(scan.table) for scan in scans)
+    return any(_has_runtime_value(scan.access) and context.estimates.is_measured(scan.table) for scan in scans)
 
 
-def _count(measure: _Measure, most: int, plan: int) -> Count:
-    return Count(tuple((scan.table, scan.access) for scan in measure), most, plan)
+def _count(measure: _Measure, limit: int, plan: int) -> Count:
+    return Count(tuple((scan.table, scan.access) for scan in measure), limit, plan)
 
 
 def _same(one: list[_Measure], other: list[_Measure]) -> bool:
@@ -112,7 +112,7 @@ def _measures(node: Node) -> list[_Measure]:
     if isinstance(node, nodes.Append):
         parts = [_measures(part) for part in node.inputs]
         return [tuple(chain(*(part[0] for part in parts)))] if parts and all(parts) else []
-    below = nodes.children(node) if isinstance(node, _OVER_THEIR_INPUT) else ()
+    below = nodes.children(node) if isinstance(node, _PASS_THROUGH) else ()
     return [measure for one in below for measure in _measures(one)]
 
 
@@ -137,6 +137,6 @@ def _values(access: Access) -> Iterator[Expression]:
         yield from _values(arm)
 
 
-def _is_guess(access: Access) -> bool:
+def _has_runtime_value(access: Access) -> bool:
     """Whether an access has a non-constant value, so that statistics cannot predict its number of entries."""
     return not all(isinstance(value, tree.Const) for value in _values(access))

@@ -25,7 +25,7 @@ from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.joins.graph import Input
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Relation, free_columns, may_be_narrowed
-from shardforge.sql.plan.materialize import keep_independent_parts
+from shardforge.sql.plan.materialize import materialize_independent
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.barrier_keys import BarrierKeys
@@ -36,7 +36,7 @@ from shardforge.sql.plan.rules.pushdown import push_into
 _ONE: Final = Requirements(rows=1.0)
 _RERUN_MAX: Final = 200.0
 """An input up to this cost may be read in full for each left row."""
-_PASSING_MIN: Final = 0.001
+_SELECTIVITY_MIN: Final = 0.001
 """The lowest selectivity that a sample can establish for a condition."""
 _LOOKUPS_MIN: Final = 50
 """The minimum number of lookups before switching to a hash join. The statistics of a small table may be stale."""
@@ -54,8 +54,8 @@ class Step:
         self._whole = context.build(item.relation, _ONE if item.lateral and self._first_only else ALL)
         self._table = None if item.lateral else _as_table(item.relation)
         self._look_up = self._looked_up()
-        open_ones = [c for c in conditions if not _is_settled(c, fixed)]
-        self._partners = self._whole.rows * context.estimates.share(open_ones)
+        filtering = [c for c in conditions if not _is_redundant(c, fixed)]
+        self._partners = self._whole.rows * context.estimates.share(filtering)
         """The estimated number of matches per left row."""
         if self._look_up is not None:
             self._partners = min(self._partners, self._look_up.scan.rows)
@@ -100,16 +100,16 @@ class Step:
             return
         if not walk.has(relation, tree.Scan) or not may_be_narrowed(relation) or walk.is_volatile(self._conditions):
             return
-        sought = self._sought()
-        right = self._context.build(sought, want)
+        narrowed = self._sought()
+        right = self._context.build(narrowed, want)
         # A condition on only the left row is evaluated first, and the input is skipped if it is false.
         gates = [c for c in self._conditions if not walk.references(c) & self._item.columns]
-        passing = max(self._context.estimates.share(gates), _PASSING_MIN)
-        if passing < 1:
-            right = replace(right, startup=right.startup * passing, cost=right.cost * passing)
+        gate_share = max(self._context.estimates.share(gates), _SELECTIVITY_MIN)
+        if gate_share < 1:
+            right = replace(right, startup=right.startup * gate_share, cost=right.cost * gate_share)
         if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
             return  # no index helps, so if matches are rare, each left row would cost a full scan
-        joined = self._lateral(left, right, sought, [], want.order)
+        joined = self._lateral(left, right, narrowed, [], want.order)
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
 
     def _sought(self) -> Relation:
@@ -121,15 +121,15 @@ class Step:
         return known[key][1]
 
     def _rows(self, left: Node) -> float:
-        partners = self._partners
+        matches = self._partners
         match self._kind:
             case "semi":
-                partners = min(partners, 0.9)
+                matches = min(matches, 0.9)
             case "anti":
-                partners = 1.0 - min(partners, 0.9)
+                matches = 1.0 - min(matches, 0.9)
             case "left" | "full":
-                partners = max(partners, 1.0)
-        return max(left.rows * partners, 1.0)
+                matches = max(matches, 1.0)
+        return max(left.rows * matches, 1.0)
 
     def _common(self, left: Node, right: Node) -> dict[str, Any]:
         columns = left.columns if self._first_only else left.columns + right.columns
@@ -139,26 +139,26 @@ class Step:
         self, left: Node, found: LookUp, pairs: list[tuple[Expression, Expression]], rest: list[Expression]
     ) -> Node:
         scan = found.scan
-        each = cost_of_first(scan, 1.0) if self._first_only else scan.cost
-        each += costs.PASS + scan.rows * costs.evaluation(found.rest)
-        work, hashed = left.rows * each, None
+        lookup_cost = cost_of_first(scan, 1.0) if self._first_only else scan.cost
+        lookup_cost += costs.PASS + scan.rows * costs.evaluation(found.rest)
+        work, hashed = left.rows * lookup_cost, None
         if pairs and not steps.is_single(left):
             right = self._whole_as(scan.columns)
-            building = right.cost + right.rows * costs.KEEP
+            build_cost = right.cost + right.rows * costs.KEEP
             # Switch to hashing once the lookups have cost half as much as building the hash table would. The join then
             # costs at most three times as much as the better method.
-            after = max(round(building / each / 2), _LOOKUPS_MIN)
-            pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
+            after = max(round(build_cost / lookup_cost / 2), _LOOKUPS_MIN)
+            pace = lookup_cost / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)
-            unmeasured = None if self._context.estimates.is_measured(scan.table) else _whole_access(right)
+            unmeasured = None if self._context.estimates.is_measured(scan.table) else _full_scan_access(right)
             hashed = nodes.Hashed(
-                after, right, lefts, rights, walk.conjunction(rest), _narrowed(right), pace, unmeasured
+                after, right, lefts, rights, walk.conjunction(rest), _selective_accesses(right), pace, unmeasured
             )
             if left.rows > after:
-                work = after * each + building + left.rows * (costs.PASS + self._tests)
+                work = after * lookup_cost + build_cost + left.rows * (costs.PASS + self._tests)
         return nodes.IndexJoin(
             order=left.order if hashed is None else 0,
-            startup=left.startup + each,
+            startup=left.startup + lookup_cost,
             cost=left.cost + work,
             scan=scan,
             condition=walk.conjunction(found.rest),
@@ -183,8 +183,8 @@ class Step:
         if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
             return whole
         scan, own = self._table.scan, self._table.own
-        places = self._context.paths.places(scan, self._context.catalog)
-        advice = advice_for(self._context, places, [*self._conditions, *own], ALL, whole.rows, left.rows)
+        key_columns = self._context.paths.places(scan, self._context.catalog)
+        advice = advice_for(self._context, key_columns, [*self._conditions, *own], ALL, whole.rows, left.rows)
         return replace(whole, advice=advice)
 
     def _hash_join(
@@ -195,13 +195,13 @@ class Step:
         rest: list[Expression],
         rows: float | None = None,
     ) -> Node:
-        building = right.cost + right.rows * costs.KEEP
+        build_cost = right.cost + right.rows * costs.KEEP
         common = self._common(left, right)
         if rows is not None:
             common["rows"] = rows
         return nodes.HashJoin(
-            startup=building + left.startup,
-            cost=building + left.cost + left.rows * costs.PASS + common["rows"] * self._tests,
+            startup=build_cost + left.startup,
+            cost=build_cost + left.cost + left.rows * costs.PASS + common["rows"] * self._tests,
             right=right,
             left_keys=tuple(a for a, _ in pairs),
             right_keys=tuple(b for _, b in pairs),
@@ -230,15 +230,15 @@ class Step:
         order: tuple[tree.SortKey, ...] = (),
     ) -> Node:
         """Build a join that runs `right`, the plan of `relation`, for each left row. `order` may reference that row."""
-        each = costs.RERUN + (cost_of_first(right, 1.0) if self._first_only else right.cost)
+        rerun_cost = costs.RERUN + (cost_of_first(right, 1.0) if self._first_only else right.cost)
         free = free_columns(relation) | (walk.references(order) & frozenset(left.columns))
         if not free:  # force a rerun, which a nested loop without outer columns would skip
             free = frozenset(left.columns[:1])
         return nodes.NestedLoop(
             order=left.order if free else 0,
             startup=left.startup + right.startup,
-            cost=left.cost + left.rows * each,
-            right=right if steps.is_single(left) else keep_independent_parts(right, free),
+            cost=left.cost + left.rows * rerun_cost,
+            right=right if steps.is_single(left) else materialize_independent(right, free),
             condition=walk.conjunction(conditions),
             lateral=tuple(sorted(free)),
             **self._common(left, right),
@@ -250,7 +250,7 @@ def fixed_columns(inputs: Sequence[Input]) -> list[Expression]:
     return [column for item in inputs for column, _, _ in equalities(item.relation)]
 
 
-def _is_settled(condition: Expression, fixed: list[Expression]) -> bool:
+def _is_redundant(condition: Expression, fixed: list[Expression]) -> bool:
     """Whether both sides of a comparison are already restricted to one value, so that it filters no more rows."""
     comparison = as_comparison(condition)
     return comparison is not None and comparison.left in fixed and comparison.right in fixed
@@ -278,22 +278,22 @@ def _as_table(relation: Relation) -> _Table | None:
     return _Table(relation, own, barrier, late) if isinstance(relation, tree.Scan) and not relation.part else None
 
 
-def _narrowed(node: Node) -> tuple[Access, ...]:
+def _selective_accesses(node: Node) -> tuple[Access, ...]:
     """Return the accesses through which a single-table plan may read far fewer rows than its average estimate."""
     match node:
         case nodes.TableScan(access=access) if not access.whole:
             return (access,)
         case nodes.Race(scan=scan, rivals=rivals):
-            return (*_narrowed(scan), *(rival.access for rival in rivals))
+            return (*_selective_accesses(scan), *(rival.access for rival in rivals))
         case nodes.Project(input=inner):
-            return _narrowed(inner)
+            return _selective_accesses(inner)
     return ()
 
 
-def _whole_access(node: Node) -> Access | None:
+def _full_scan_access(node: Node) -> Access | None:
     """Return the access of a single-table plan if it is a full scan."""
     if isinstance(node, nodes.Project):
-        return _whole_access(node.input)
+        return _full_scan_access(node.input)
     return node.access if isinstance(node, nodes.TableScan) and node.access.whole else None
 
 

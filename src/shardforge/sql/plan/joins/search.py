@@ -46,19 +46,19 @@ def plan_join(context: PlanContext, join: tree.Join, want: Requirements) -> Node
         right = Input(join.right, frozenset(columns_of(join.right)), "full")
         step, left = Step(context, right, walk.conjuncts(join.condition), []), context.build(join.left, ALL)
         return min(step.ways(left, in_order=False), key=lambda node: node.cost)
-    whole = None if want == ALL else context.build(join, ALL)
-    if whole is not None and not want.order and want.rows >= whole.rows:
-        return whole
+    full_plan = None if want == ALL else context.build(join, ALL)
+    if full_plan is not None and not want.order and want.rows >= full_plan.rows:
+        return full_plan
     graph = graph_of(join, reorders="join_order" not in context.off)
     has_effects = context.acting or walk.is_volatile(join)
     if has_effects:
         order_by_effects(context, graph)
-    share = 1.0 if whole is None else min(want.rows / whole.rows, 1.0)
+    share = 1.0 if full_plan is None else min(want.rows / full_plan.rows, 1.0)
     searches = [_Search(context, one, want, share) for one in (graph, *turned(context, graph))]
     plans = [plan for search in searches for plan in search.plans()]
     if not plans:
-        assert whole is not None, "there is a plan without an order"
-        return whole
+        assert full_plan is not None, "there is a plan without an order"
+        return full_plan
     best = min(plans, key=lambda node: cost_of_first(node, steps.rows_to_read(context.estimates, node, want)))
     if want.order or has_effects or context.hurried or "rival_joins" in context.off:
         return best
@@ -79,7 +79,7 @@ class _Search:
 
     def plans(self) -> list[Node]:
         """Return the complete plans, in the requested order if there is one."""
-        return self._completed(list(self._beginnings()))
+        return self._complete_plans(list(self._beginnings()))
 
     def beginnings(self) -> Iterator[leads.Beginning]:
         """The inputs that may come first."""
@@ -87,18 +87,18 @@ class _Search:
             yield leads.Beginning(first.node, functools.partial(self._best_from, first.inputs))
 
     def _best_from(self, inputs: frozenset[int], first: Node) -> Node | None:
-        return min(self._completed([_Partial(first, inputs)]), key=lambda node: node.cost, default=None)
+        return min(self._complete_plans([_Partial(first, inputs)]), key=lambda node: node.cost, default=None)
 
-    def _completed(self, partials: list[_Partial]) -> list[Node]:
+    def _complete_plans(self, partials: list[_Partial]) -> list[Node]:
         count = len(self._graph.inputs)
         width = max(_STEPS_MAX // (count * count), 1)
         for size in range(1, count):
             best: dict[tuple[frozenset[int], int], _Partial] = {}
             for partial in sorted(partials, key=lambda partial: self._rank(partial, count - size))[:width]:
-                for larger in self._larger(partial):
-                    key = larger.inputs, larger.node.order
-                    if key not in best or self._rank(larger, 1) < self._rank(best[key], 1):
-                        best[key] = larger
+                for extended in self._larger(partial):
+                    key = extended.inputs, extended.node.order
+                    if key not in best or self._rank(extended, 1) < self._rank(best[key], 1):
+                        best[key] = extended
             partials = list(best.values())
         return [partial.node for partial in partials if partial.node.order or not self._want.order]
 
@@ -113,10 +113,10 @@ class _Search:
         for number, item in enumerate(graph.inputs):
             if not item.may_lead or graph.first not in (None, number):
                 continue
-            inputs, whole = frozenset((number,)), context.build(item.relation, ALL)
-            own = [c.expression for c in graph.conditions if c.needs <= inputs]
-            for node in self._first(item, whole):
-                yield _Partial(steps.filtered(context.estimates, node, own), inputs, bool(self._want.order))
+            inputs, full_plan = frozenset((number,)), context.build(item.relation, ALL)
+            conditions = [c.expression for c in graph.conditions if c.needs <= inputs]
+            for node in self._first(item, full_plan):
+                yield _Partial(steps.filtered(context.estimates, node, conditions), inputs, bool(self._want.order))
 
     def _first(self, item: Input, whole: Node) -> Iterator[Node]:
         """The plans of the input that a join begins with."""
@@ -144,9 +144,9 @@ class _Search:
 
     def _larger(self, partial: _Partial) -> Iterator[_Partial]:
         """Yield every extension of a partial plan by one input."""
-        graph, there = self._graph, partial.inputs
-        ready = [n for n, item in enumerate(graph.inputs) if n not in there and item.needs <= there]
-        due = {n: self._due(n, there) for n in ready}
+        graph, joined = self._graph, partial.inputs
+        ready = [n for n, item in enumerate(graph.inputs) if n not in joined and item.needs <= joined]
+        due = {n: self._ready_conditions(n, joined) for n in ready}
         connected = [n for n in ready if due[n] or graph.inputs[n].kind != "inner" or graph.inputs[n].lateral]
         for number in connected or ready:
             yield_point()
@@ -156,11 +156,11 @@ class _Search:
             if step is None:
                 joining = conditions if item.kind == "inner" else list(item.own)
                 step = self._steps[key] = Step(self._context, item, joining, self._fixed)
-            for node in self._ways(partial, item, step):
+            for node in self._join_plans(partial, item, step):
                 done = node if item.kind == "inner" else steps.filtered(self._context.estimates, node, conditions)
-                yield _Partial(done, there | {number}, partial.in_order)
+                yield _Partial(done, joined | {number}, partial.in_order)
 
-    def _ways(self, partial: _Partial, item: Input, step: Step) -> Iterator[Node]:
+    def _join_plans(self, partial: _Partial, item: Input, step: Step) -> Iterator[Node]:
         left = partial.node
         if not partial.in_order or left.order:
             yield from (node for node in step.ways(left, in_order=partial.in_order) if node.order == left.order)
@@ -171,7 +171,7 @@ class _Search:
         if keys and item.kind == "inner" and not item.lateral:
             yield from (node for node in step.again(left, Requirements(keys, self._want.rows)) if node.order)
 
-    def _due(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
+    def _ready_conditions(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
         """Return the conditions that can be evaluated once input `number` is added to the inputs `there`."""
         conditions = self._graph.conditions
         return tuple(n for n in self._conditions_of[number] if len(conditions[n].needs - there) == 1)

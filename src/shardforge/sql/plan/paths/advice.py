@@ -46,24 +46,24 @@ def advice_for(
         places = KeyColumns(places.scan, context.catalog)  # the planner must not find indexes that do not exist
         names |= {places.add(part).number: f"({part.expression})" for part in computed}
     terms = [term for term in terms_of(places, conditions) if term.place in names]
-    taken = [term for term in terms if term.strategy == EQUAL]
-    columns = {term.place: "" for term in taken}
-    wanted = [(places.ordered(key.expression)[0], key) for key in want.order] if want.few else []
-    in_order = bool(wanted) and all(place is not None and place.number in names for place, _ in wanted)
-    if in_order and not any(term.many for term in taken):
-        for place, key in wanted:
+    used_terms = [term for term in terms if term.strategy == EQUAL]
+    columns = {term.place: "" for term in used_terms}
+    order_keys = [(places.ordered(key.expression)[0], key) for key in want.order] if want.few else []
+    in_order = bool(order_keys) and all(place is not None and place.number in names for place, _ in order_keys)
+    if in_order and not any(term.many for term in used_terms):
+        for place, key in order_keys:
             assert place is not None, "all keys are columns"
-            columns.setdefault(place.number, " DESC" if key.descending != wanted[0][1].descending else "")
+            columns.setdefault(place.number, " DESC" if key.descending != order_keys[0][1].descending else "")
         rows = want.rows
     else:
         ranged = [term for term in terms if term.place not in columns]
-        taken += [term for term in ranged if term.place == ranged[0].place]
+        used_terms += [term for term in ranged if term.place == ranged[0].place]
         columns |= {term.place: "" for term in ranged[:1]}
-        rows = context.estimates.table_rows(table) * context.estimates.share([term.condition for term in taken])
+        rows = context.estimates.table_rows(table) * context.estimates.share([term.condition for term in used_terms])
     exists = any(_keys_of(index, places)[: len(columns)] == [*columns] for index in table.indexes)
     if exists or max(rows, 1.0) * loops * _GAIN_MIN > read:
         return ()
-    return tuple([names[place] + way for place, way in columns.items()])
+    return tuple([names[place] + direction for place, direction in columns.items()])
 
 
 def _keys_of(index: Index, places: KeyColumns) -> list[int]:

@@ -27,7 +27,7 @@ from shardforge.sql.plan.logical import defined
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.partitions import MayHold
 
-_BEGINS_WITH_FIRST_INPUT: Final = (
+_STARTS_FIRST_INPUT: Final = (
     *(nodes.Project, nodes.Filter, nodes.Apply, nodes.Sort, nodes.TieSort, nodes.Distinct, nodes.Aggregate),
     *(nodes.Window, nodes.IndexJoin, nodes.NestedLoop),
 )
@@ -60,7 +60,7 @@ class BarrierKeys:
         """Remove the comparisons that a plan would evaluate per row, except those that its order relies on."""
         is_ordered = any(node.order or isinstance(node, _COMPARING_ROWS) for node in nodes.all_below(plan))
 
-        def kept(condition: Expression | None) -> Expression | None:
+        def remaining(condition: Expression | None) -> Expression | None:
             parts = []
             for part in walk.conjuncts(condition):
                 if (used := self.used_in(part)) and not (is_ordered and _may_fix_column(part)):
@@ -74,14 +74,14 @@ class BarrierKeys:
                 return node
             match node:
                 case nodes.TableScan():
-                    return self._scan(node, kept(node.condition))
+                    return self._scan(node, remaining(node.condition))
                 case nodes.Filter():
-                    inner, rest = walk.transformed(node.input, change), kept(node.condition)
+                    inner, rest = walk.transformed(node.input, change), remaining(node.condition)
                     return replace(node, input=inner, condition=rest or tree.Const(True, node.condition.type))
                 case nodes.IndexJoin(kind="inner", hashed=hashed):
                     left, scan = walk.transformed((node.left, node.scan), change)
                     hashed = hashed and hashed._replace(right=walk.transformed(hashed.right, change))
-                    return replace(node, left=left, scan=scan, hashed=hashed, condition=kept(node.condition))
+                    return replace(node, left=left, scan=scan, hashed=hashed, condition=remaining(node.condition))
             return None
 
         return walk.transformed(plan, change)
@@ -118,8 +118,8 @@ class BarrierKeys:
             for name in walk.branches(kind) or ():
                 if not (starts_anyway and name in ("access", "guard")):
                     yield from _expressions_in(getattr(node, name))
-            for place, child in enumerate(nodes.children(node)):
-                leads = place == 0 and isinstance(node, _BEGINS_WITH_FIRST_INPUT)
+            for position, child in enumerate(nodes.children(node)):
+                leads = position == 0 and isinstance(node, _STARTS_FIRST_INPUT)
                 yield from evaluated(
                     child, is_first=is_first and (leads or isinstance(node, nodes.Append | nodes.Branch))
                 )

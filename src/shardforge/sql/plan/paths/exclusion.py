@@ -62,11 +62,11 @@ def ranges_of(catalog: CatalogSnapshot, table: Table) -> tuple[tree.Within, ...]
 
 @lru_cache(maxsize=1024)
 def _ranges(
-    checks: tuple[Check, ...], columns: tuple[Column, ...], order: str | None, place: _Same
+    checks: tuple[Check, ...], columns: tuple[Column, ...], order: str | None, context: _Same
 ) -> tuple[tree.Within, ...]:
-    environment = BindEnvironment(catalog=place.catalog, search_path=("public",))
-    bound = [bind_table_expression(check.expression, place.table, environment) for check in checks]
-    return tuple(_found(place.table, [part for condition in bound for part in walk.conjuncts(condition)]))
+    environment = BindEnvironment(catalog=context.catalog, search_path=("public",))
+    bound = [bind_table_expression(check.expression, context.table, environment) for check in checks]
+    return tuple(_found(context.table, [part for condition in bound for part in walk.conjuncts(condition)]))
 
 
 def _found(table: Table, conditions: list[tree.Expression]) -> Iterator[tree.Within]:

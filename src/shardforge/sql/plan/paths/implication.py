@@ -111,14 +111,14 @@ _PLAIN: Final = (tree.ColumnRef, tree.Const, tree.BoolOp, tree.NullTest, tree.Bo
 
 def joined(op: str, guards: Iterable[Expression]) -> Expression:
     """Combine guards with AND or OR, simplifying away TRUE and FALSE."""
-    deciding, idle = (FALSE, TRUE) if op == "and" else (TRUE, FALSE)
-    left: list[Expression] = []
+    absorbing, neutral = (FALSE, TRUE) if op == "and" else (TRUE, FALSE)
+    remaining: list[Expression] = []
     for guard in guards:
-        if guard is deciding:
-            return deciding
-        if guard is not idle and guard not in left:
-            left.append(guard)
-    return idle if not left else left[0] if len(left) == 1 else tree.BoolOp(op, tuple(left))
+        if guard is absorbing:
+            return absorbing
+        if guard is not neutral and guard not in remaining:
+            remaining.append(guard)
+    return neutral if not remaining else remaining[0] if len(remaining) == 1 else tree.BoolOp(op, tuple(remaining))
 
 
 def decided(guard: Expression) -> Expression:
@@ -167,15 +167,15 @@ def _compared(proc: int, left: Expression, right: Expression) -> Any:
     return None if one is None or other is None else found.call(one, other)
 
 
-def as_optional(condition: Expression, own: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
+def as_optional(condition: Expression, row_columns: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
     """Split an optional filter such as `$1 IS NULL OR a = $1` into a guard and the conditions that apply under it.
 
-    The guard is true if all arms that use no column in `own` are false or NULL. It is FALSE if the condition is not an
-    optional filter.
+    The guard is true if all arms that use no column in `row_columns` are false or NULL. It is FALSE if the condition is
+    not an optional filter.
     """
     arms = arms_of(condition)
-    known = (arm for arm in arms if len(arms) > 1 and own.isdisjoint(walk.references(arm)))
-    fixed = [arm for arm in known if not walk.is_volatile(arm) and may_run_early(arm)]
+    row_independent = (arm for arm in arms if len(arms) > 1 and row_columns.isdisjoint(walk.references(arm)))
+    fixed = [arm for arm in row_independent if not walk.is_volatile(arm) and may_run_early(arm)]
     if not fixed or len(fixed) == len(arms):
         return FALSE, []
     guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))

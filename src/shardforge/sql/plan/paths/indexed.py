@@ -23,7 +23,7 @@ from shardforge.sql.plan.logical import substitute
 from shardforge.sql.stored.staleness import as_recorded
 
 _Shape = tuple[tuple[int, str, int, int, str], ...]
-_OF_ANOTHER_TABLE = -1_000_000
+_FOREIGN_ATTNUM = -1_000_000
 """An attnum that no column has. It replaces the ids of other tables' columns, which could be mistaken for attnums."""
 
 
@@ -55,7 +55,7 @@ def _bind(text: str, table: Table, catalog: Any) -> Expression | None:
 
 
 @lru_cache(maxsize=1024)
-def _bound_alone(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
+def _bind_without_catalog(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
     return _bind(text, known.table, None)
 
 
@@ -80,7 +80,7 @@ def stored(table: Table, text: str, catalog: CatalogSnapshot | None) -> Expressi
         )
     else:
         shape = tuple((c.id, c.name, c.type_oid, c.typmod, c.collation) for c in table.columns)
-        bound = _bound_alone(text, shape, table.text_order, _Table(table))
+        bound = _bind_without_catalog(text, shape, table.text_order, _Table(table))
     index = next((one for one in table.indexes if one.state == "public" and text in one.texts), None)
     return bound if index is None else as_recorded(bound, index.semantics)
 
@@ -96,7 +96,7 @@ def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) ->
 
     def change(part: Any) -> Any:
         if isinstance(part, tree.ColumnRef):
-            return tree.ColumnRef(ColumnId(numbers.get(part.column, _OF_ANOTHER_TABLE)), part.type, part.typmod)
+            return tree.ColumnRef(ColumnId(numbers.get(part.column, _FOREIGN_ATTNUM)), part.type, part.typmod)
         return None
 
     return walk.rewrite(expression, change)  # type: ignore[no-any-return]
@@ -129,11 +129,11 @@ def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set
         if not isinstance(scan, tree.Scan):
             continue
         for text in texts_of(scan.table):
-            known = stored(scan.table, text, catalog)
-            for wanted in [] if known is None else filter(_is_no_range, walk.conjuncts(known)):
+            indexed = stored(scan.table, text, catalog)
+            for pattern in [] if indexed is None else filter(_is_no_range, walk.conjuncts(indexed)):
                 for part in parts:
-                    if type(part) is type(wanted) and getattr(part, "proc", 0) == getattr(wanted, "proc", 0):
-                        found |= _assumed(by_number(scan, part), wanted) or set()
+                    if type(part) is type(pattern) and getattr(part, "proc", 0) == getattr(pattern, "proc", 0):
+                        found |= _required_params(by_number(scan, part), pattern) or set()
     return found
 
 
@@ -142,23 +142,23 @@ def _is_no_range(condition: Expression) -> bool:
     return not isinstance(condition, tree.Call) or strategy_of(condition.proc) in (None, EQUAL)
 
 
-def _assumed(given: Any, wanted: Any) -> set[int] | None:
-    """Return the parameters that must be constants for `given` to match `wanted`, or None if it cannot match."""
-    if isinstance(given, tree.Param) and isinstance(wanted, tree.Const) and given.type == wanted.type:
-        return {given.index}
-    if isinstance(given, tree.ArrayExpr) and isinstance(wanted, tree.ArrayExpr):
-        missing = len(given.elements) - len(wanted.elements)
-        if 0 < missing < len(wanted.elements):  # the plan cache pads a list by repeating its last value
-            return _assumed(given.elements, wanted.elements + wanted.elements[-1:] * missing)
-    if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
-        pairs = list(zip(given, wanted, strict=True))
-    elif type(given) is type(wanted) and is_dataclass(given):
-        pairs = [(getattr(given, one.name), getattr(wanted, one.name)) for one in fields(given) if one.compare]
+def _required_params(actual: Any, pattern: Any) -> set[int] | None:
+    """Return the parameters that must be constants for `actual` to match `pattern`, or None if it cannot match."""
+    if isinstance(actual, tree.Param) and isinstance(pattern, tree.Const) and actual.type == pattern.type:
+        return {actual.index}
+    if isinstance(actual, tree.ArrayExpr) and isinstance(pattern, tree.ArrayExpr):
+        missing = len(actual.elements) - len(pattern.elements)
+        if 0 < missing < len(pattern.elements):  # the plan cache pads a list by repeating its last value
+            return _required_params(actual.elements, pattern.elements + pattern.elements[-1:] * missing)
+    if isinstance(actual, tuple) and isinstance(pattern, tuple) and len(actual) == len(pattern):
+        pairs = list(zip(actual, pattern, strict=True))
+    elif type(actual) is type(pattern) and is_dataclass(actual):
+        pairs = [(getattr(actual, one.name), getattr(pattern, one.name)) for one in fields(actual) if one.compare]
     else:
-        return set() if given == wanted else None
+        return set() if actual == pattern else None
     found: set[int] = set()
     for pair in pairs:
-        inner = _assumed(*pair)
+        inner = _required_params(*pair)
         if inner is None:
             return None
         found |= inner

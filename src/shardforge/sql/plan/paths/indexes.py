@@ -49,7 +49,7 @@ _WIDE_SHARE: Final = 0.3
 _REGIONS_MAX: Final = 4
 _ARMS_MAX: Final = 2000
 _UNIONS_MAX: Final = 4
-_BESIDE_ARMS_MAX: Final = 16
+_OTHER_CONDITIONS_MAX: Final = 16
 """Limits on the ORs tried, and on the other conditions combined with each arm.
 
 Planning time grows with the product of the two.
@@ -139,12 +139,12 @@ def _within_row_keys(paths: list[Path]) -> list[Path]:
     A tenant column that leads the primary key thus narrows an inverted index that lacks that column.
     """
     spanned = (path for path in paths if path.used and path.guard is TRUE and not path.access.gathers)
-    own = next((path for path in spanned if path.access.index.primary and not path.access.point), None)
-    if own is None:
+    primary_path = next((path for path in spanned if path.access.index.primary and not path.access.point), None)
+    if primary_path is None:
         return paths
     return [
-        replace(path, access=replace(path.access, within=own.access))
-        if path.access.gathers and not own.used <= path.used
+        replace(path, access=replace(path.access, within=primary_path.access))
+        if path.access.gathers and not primary_path.used <= path.used
         else path
         for path in paths
     ]
@@ -218,17 +218,17 @@ class _IndexPaths:
         if space.kind == "colocated" and shard is None:
             return
         terms = [*(shard or ()), *terms]  # put the shard terms first, so that the key uses the same values
-        equal, low, high = _matched(self._numbers, self._parts, len(index.columns), terms)
+        equal, low, high = _match_terms(self._numbers, self._parts, len(index.columns), terms)
         keys = space.regions[len(equal)] if len(equal) < len(space.regions) else None
         if keys is not None:
             for region in islice(regions_of(self._places, self._numbers[len(equal)], self._conditions), _REGIONS_MAX):
-                yield self._within(self._between(equal, None, None, shard), region, keys)
+                yield self._narrow_to_region(self._range_path(equal, None, None, shard), region, keys)
             if not keys.is_in_order:
                 low = high = None
         if not (low or high) and keys is None and (test := self._not_null(len(equal))) is not None:
-            yield self._without_nulls(self._between(equal, None, None, shard), test)
+            yield self._without_nulls(self._range_path(equal, None, None, shard), test)
         elif equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
-            yield self._between(equal, low, high, shard)
+            yield self._range_path(equal, low, high, shard)
         elif not index.primary:  # useful only for its order
             spans = BUCKETS if space.kind == "hash" else 1
             yield Path(Access(index, spans=spans), max(self._rows, 1.0), spans, guard=self._guard)
@@ -251,7 +251,7 @@ class _IndexPaths:
         share = 1.0 if id(test) in path.used else self._estimates.share((test,))
         return replace(path, access=access, entries=max(path.entries * share, 1.0), used=path.used | {id(test)})
 
-    def _within(self, path: Path, region: Region, keys: RegionKeys) -> Path:
+    def _narrow_to_region(self, path: Path, region: Region, keys: RegionKeys) -> Path:
         """Narrow an equality path to a region of the next column."""
         space, access = self._space, path.access
         placed, spread = keys.count(region.relation)
@@ -268,7 +268,7 @@ class _IndexPaths:
             path.guard,
         )
 
-    def _between(self, equal: Sequence[Term], low: Term | None, high: Term | None, shard: list[Term] | None) -> Path:
+    def _range_path(self, equal: Sequence[Term], low: Term | None, high: Term | None, shard: list[Term] | None) -> Path:
         """Build the path for these equalities and bounds."""
         index, own, space = self._index, len(self._index.columns), self._space
         complete = len(equal) >= own
@@ -327,27 +327,27 @@ class _IndexPaths:
         return Bound(term.value, term.strategy == inclusive or not term.exact, of_right, tuple(more))
 
 
-def _matched(
-    numbers: Sequence[int], parts: Sequence[IndexColumn], own: int, terms: Sequence[Term]
+def _match_terms(
+    numbers: Sequence[int], parts: Sequence[IndexColumn], column_count: int, terms: Sequence[Term]
 ) -> tuple[list[Term], Term | None, Term | None]:
     """Match equalities to the leading key columns, and a lower and an upper bound to the next one.
 
-    The columns after the index's first `own` belong to the primary key. They are used only if single-value equalities
-    lead up to a bound.
+    The columns after the index's first `column_count` belong to the primary key. They are used only if single-value
+    equalities lead up to a bound.
     """
     equal: list[Term] = []
     for number, part in zip(numbers, parts, strict=True):
-        about = [term for term in terms if term.place == number and term.fits(part.recorded_order)]
-        if not about:
+        column_terms = [term for term in terms if term.place == number and term.fits(part.recorded_order)]
+        if not column_terms:
             break
-        match = next((term for term in about if term.strategy == EQUAL), None)
+        match = next((term for term in column_terms if term.strategy == EQUAL), None)
         if match is None:
-            low = next((term for term in about if term.strategy > EQUAL), None)
-            return equal, low, next((term for term in about if term.strategy < EQUAL), None)
-        if len(equal) >= own and (match.many or match.null):
+            low = next((term for term in column_terms if term.strategy > EQUAL), None)
+            return equal, low, next((term for term in column_terms if term.strategy < EQUAL), None)
+        if len(equal) >= column_count and (match.many or match.null):
             break
         equal.append(match)
-    return equal[:own], None, None
+    return equal[:column_count], None, None
 
 
 def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
@@ -359,14 +359,14 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
 
 def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     """Yield an index union for each OR whose arms can all use an index."""
-    plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_BESIDE_ARMS_MAX]
+    plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_OTHER_CONDITIONS_MAX]
     for condition in [one for one in conditions if 1 < len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
         arms = arms_of(condition)
         found: list[Path] = []
         for arm in arms:
             parts = walk.conjuncts(arm)
-            own = set(map(id, parts))
-            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.used & own]
+            part_ids = set(map(id, parts))
+            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.used & part_ids]
             if not paths:
                 break
             found.append(_as_arm(min(paths, key=lambda path: (path.guard is not TRUE, path.cost())), parts))

@@ -80,20 +80,20 @@ def _searches(
     if row is None:
         return
     asks, args = term_class(name, type_oid).asks, (left, right)
-    for place in (0,) if many else (0, 1):
-        function = row.prosrc if (row.prosrc, place) in asks else _sign(proc, types, type_oid)
-        value = args[1 - place]
+    for position in (0,) if many else (0, 1):
+        function = row.prosrc if (row.prosrc, position) in asks else _operator_symbol(proc, types, type_oid)
+        value = args[1 - position]
         if (
-            (function, place) in asks
-            and _is_indexed(places, part, args[place])
+            (function, position) in asks
+            and _is_indexed(places, part, args[position])
             and not walk.references(value) & places.own
             and not walk.is_volatile(value)
         ):
-            yield Search(number, name, type_oid, function, place, value, condition, many)
+            yield Search(number, name, type_oid, function, position, value, condition, many)
             return
 
 
-def _sign(proc: int, types: Sequence[int], type_oid: int) -> str:
+def _operator_symbol(proc: int, types: Sequence[int], type_oid: int) -> str:
     """Return a comparison's operator symbol if the values compare as their keys do, otherwise ""."""
     strategy = strategy_of(proc)
     return _SIGNS[strategy] if strategy and all(same_key(type_oid, oid) for oid in types) else ""
@@ -103,5 +103,5 @@ def _is_indexed(places: KeyColumns, part: IndexColumn, expression: Expression) -
     plain = without_relabel(expression)
     if part.expression is None:
         return isinstance(plain, tree.ColumnRef) and dict(places.scan.columns).get(plain.column) == part.column_id
-    wanted = over_scan(places.scan, part.expression, places.catalog)
-    return wanted is not None and without_relabel(wanted) == plain
+    indexed = over_scan(places.scan, part.expression, places.catalog)
+    return indexed is not None and without_relabel(indexed) == plain

@@ -27,8 +27,8 @@ from shardforge.sql.types import oids
 _FEW_POINTS: Final = 1000
 _FEW_TEXTS: Final = 100
 """Tables with fewer rows than these are scanned in full. A text distance costs far more than a point distance."""
-_OF_TRIGRAMS: Final = (*TRIGRAM_CLASSES, FORMER_TRIGRAMS)
-_OF_TEXTS: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
+_TRIGRAM_OPCLASSES: Final = (*TRIGRAM_CLASSES, FORMER_TRIGRAMS)
+_TEXT_DISTANCES: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
 """The distance operators of pg_trgm, each with the operand positions that a trigram index can serve."""
 
 
@@ -42,8 +42,8 @@ def _distances() -> dict[int, tuple[int, ...]]:
         and oids.POINT in (row.oprleft, row.oprright)
         and {row.oprleft, row.oprright} <= {*EXTENTS}
     }
-    of_texts = (row for row in pgdata.operators("pg_trgm") if row.oprname in _OF_TEXTS)
-    return of_points | {row.oprcode: _OF_TEXTS[row.oprname] for row in of_texts}
+    of_texts = (row for row in pgdata.operators("pg_trgm") if row.oprname in _TEXT_DISTANCES)
+    return of_points | {row.oprcode: _TEXT_DISTANCES[row.oprname] for row in of_texts}
 
 
 def with_nearest(
@@ -79,9 +79,9 @@ def _below(
     if not isinstance(key, tree.Call) or key.proc not in _distances():
         return node
     for side in _distances()[key.proc]:
-        own, around = key.args[side], key.args[1 - side]
+        operand, around = key.args[side], key.args[1 - side]
         if not walk.references(around) & set(node.columns) and not walk.is_volatile(around):
-            for index, place in _places_of(catalog, node, own):
+            for index, position in _places_of(catalog, node, operand):
                 if node.cost < (_FEW_TEXTS if index.inverted else _FEW_POINTS) * costs.ROW:
                     return node
                 return nodes.NearestScan(
@@ -89,7 +89,7 @@ def _below(
                     rows=node.rows,
                     scan=node,
                     index=index,
-                    place=place,
+                    place=position,
                     distance=key,
                     around=around,
                     top=top,
@@ -99,20 +99,20 @@ def _below(
 
 def _places_of(catalog: CatalogSnapshot, scan: nodes.TableScan, operand: Expression) -> Iterator[tuple[Index, int]]:
     """Yield (index, column position) for indexes that start with this point or hold the trigrams of this text."""
-    wanted = without_relabel(numbered(tuple(zip(scan.columns, scan.attnums, strict=True)), operand))
+    target = without_relabel(numbered(tuple(zip(scan.columns, scan.attnums, strict=True)), operand))
     for index in scan.table.indexes:
         if index.inverted and operand.type != oids.POINT:
-            places = [place for place, (name, _) in enumerate(term_classes(index)) if name in _OF_TRIGRAMS]
+            places = [place for place, (name, _) in enumerate(term_classes(index)) if name in _TRIGRAM_OPCLASSES]
         else:
             places = [0] if index.columns and index.columns[0].type_oid == operand.type == oids.POINT else []
         if places and readable(catalog, scan.table, index) and IndexSpace(scan.table, index).kind != "colocated":
             yield from (
-                (index, place) for place in places if _is_part(catalog, scan.table, index.columns[place], wanted)
+                (index, place) for place in places if _matches_column(catalog, scan.table, index.columns[place], target)
             )
 
 
-def _is_part(catalog: CatalogSnapshot, table: Table, part: IndexColumn, wanted: Expression) -> bool:
+def _matches_column(catalog: CatalogSnapshot, table: Table, part: IndexColumn, target: Expression) -> bool:
     if part.expression is None:
-        return isinstance(wanted, tree.ColumnRef) and wanted.column == part.column_id
+        return isinstance(target, tree.ColumnRef) and target.column == part.column_id
     indexed = stored(table, part.expression, catalog)
-    return indexed is not None and without_relabel(indexed) == wanted
+    return indexed is not None and without_relabel(indexed) == target

@@ -114,9 +114,9 @@ def _nearest(
         for one in node.inputs:
             outputs = tuple(tree.ColumnRef(column, 0) for column in one.columns)
             renaming = nodes.Project(columns=node.columns, rows=one.rows, input=one, outputs=outputs)
-            own = _over_input(renaming, distance)
-            assert isinstance(own, tree.Call), "only its columns have changed"
-            inputs.append(_nearest(catalog, one, own, _over_input(renaming, vector), around, top))
+            input_distance = _over_input(renaming, distance)
+            assert isinstance(input_distance, tree.Call), "only its columns have changed"
+            inputs.append(_nearest(catalog, one, input_distance, _over_input(renaming, vector), around, top))
         return replace(node, inputs=tuple(inputs))
     if isinstance(node, nodes.Branch):
         then, otherwise = (
@@ -136,7 +136,7 @@ def _nearest(
     below = None if walk.is_volatile(node) else search.below(node, vector)
     if below is None:
         return exact
-    within = tuple(_bounds(search.conditions, distance, vector, around, node))
+    within = tuple(_distance_limits(search.conditions, distance, vector, around, node))
     cost = min(exact.cost, _SEARCH_COST)
     indexed = replace(exact, input=below, indexed=search.scan, within=within, startup=cost, cost=cost)
     if search.guard is TRUE:
@@ -198,22 +198,22 @@ class _IndexSearch:
         if scan.access.point or scan.access.once or not walk.references(vector) <= set(scan.columns):
             return None
         columns = tuple(zip(scan.columns, scan.attnums, strict=True))
-        wanted, distance = numbered(columns, vector), _function(self._distance)
+        numbered_vector, distance = numbered(columns, vector), _function(self._distance)
         known = [*conditions, tree.NullTest(vector, negated=True)]  # NULL vectors are never indexed
-        fitting = [
+        candidates = [
             (index, guard)
             for index in scan.table.indexes
             if index.method in NEAREST
             and index.state == "public"
             and not is_stale(self._catalog, scan.table, index)
             and distance_of_class(index.columns[0].operator_class) == distance
-            and _is_over(self._catalog, scan, index, wanted)
+            and _indexes_vector(self._catalog, scan, index, numbered_vector)
             and (guard := _guard(self._catalog, scan, index, known)) is not FALSE
         ]
-        if not fitting:
+        if not candidates:
             return None
         # Prefer an index that needs no guard, and then a partial index, which has fewer rows to skip.
-        index, self.guard = min(fitting, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
+        index, self.guard = min(candidates, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
         self.conditions += conditions
         self.scan = nodes.VectorScan(
             columns=scan.columns,
@@ -256,7 +256,7 @@ def _over_input(project: nodes.Project, expression: Expression) -> Expression:
     return changed
 
 
-def _is_over(catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
+def _indexes_vector(catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
     (part,) = index.columns
     if part.expression is not None:
         return stored(scan.table, part.expression, catalog) == vector
@@ -277,7 +277,7 @@ def _guard(
     return FALSE if predicate is None else guard_for(KeyColumns(relation, catalog), predicate, conditions)
 
 
-def _bounds(
+def _distance_limits(
     conditions: Sequence[Expression], distance: tree.Call, vector: Expression, around: Expression, node: Node
 ) -> Iterator[Expression]:
     """Yield the upper limits on the distance, such as `1 - (embedding <=> $2) > $3`.
@@ -286,17 +286,17 @@ def _bounds(
     query vector of ORDER BY and that of WHERE as two parameters, so a limit applies only if the two are equal at run
     time.
     """
-    rows = {column for below in nodes.all_below(node) for column in below.columns}
-    measured = pgdata.proc_by_oid(distance.proc)
-    assert measured is not None, "`is_vector_distance` has found it"
+    row_columns = {column for below in nodes.all_below(node) for column in below.columns}
+    distance_proc = pgdata.proc_by_oid(distance.proc)
+    assert distance_proc is not None, "`is_vector_distance` has found it"
     unequal = pgdata.operators_named("<>", pgdata.CORE | {"vector"})
-    differs = next(row.oprcode for row in unequal if (row.oprleft, row.oprright) == measured.proargtypes)
+    differs = next(row.oprcode for row in unequal if (row.oprleft, row.oprright) == distance_proc.proargtypes)
     for condition in conditions:
         for part in walk.nodes(condition):
             if isinstance(part, tree.Call) and part.proc == distance.proc and vector in part.args:
                 other = part.args[1 - part.args.index(vector)]
                 bound = walk.replaced(condition, {id(part): _DISTANCE})
-                if _slope(bound) < 0 and walk.references((bound, other)).isdisjoint(rows):
+                if _slope(bound) < 0 and walk.references((bound, other)).isdisjoint(row_columns):
                     yield tree.BoolOp("or", (bound, tree.Call(differs, (other, around), oids.BOOL, name="<>")))
 
 

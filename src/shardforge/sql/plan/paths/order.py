@@ -38,12 +38,12 @@ def ordered(
     never_null = places.never_null | {term.place for term in terms if not term.null}
     if access.not_null:
         never_null.add(places.of_index(index)[len(access.equal)])
-    left, backwards, given = list(parts.items()), None, 0
+    remaining, backwards, provided = list(parts.items()), None, 0
     for key in keys:
         place, order = places.ordered(key.expression)
-        is_settled = not left or places.is_known(key.expression) or (place is not None and place.number in fixed)
-        if not is_settled:
-            number, part = left.pop(0)
+        is_constant = not remaining or places.is_known(key.expression) or (place is not None and place.number in fixed)
+        if not is_constant:
+            number, part = remaining.pop(0)
             reverse = part.descending != key.descending
             nulls_fit = (part.nulls_first != key.nulls_first) == reverse or number in never_null
             if place is None or place.number != number or not nulls_fit or backwards not in (None, reverse):
@@ -54,7 +54,7 @@ def ordered(
                 break
             fixed.add(number)
             backwards = reverse
-        given += 1
+        provided += 1
     if backwards is None:  # the index order was not used for any sort key
-        return access, given if given == len(keys) else 0
-    return replace(access, reverse=backwards, merged=access.spans > 1 or access.region is not None), given
+        return access, provided if provided == len(keys) else 0
+    return replace(access, reverse=backwards, merged=access.spans > 1 or access.region is not None), provided

@@ -51,14 +51,14 @@ def key_terms(
 ) -> list[tuple[Test, Expression]]:
     """Find the comparisons on the partition key `attnums`. `known` are the `column_terms` of the conditions."""
     found: list[tuple[Test, Expression]] = []
-    for place, attnum in enumerate(attnums):
+    for position, attnum in enumerate(attnums):
         if not attnum:
             continue
-        if order := level.sort_keys[place]:
-            about = sort_key_terms(scan, conditions, attnum, order)
+        if order := level.sort_keys[position]:
+            matching = sort_key_terms(scan, conditions, attnum, order)
         else:
-            about = [item for item in known if item.place == attnum and item.fits(level.orders[place])]
-        found += [(Test(place, item.strategy, item.many), item.value) for item in about]
+            matching = [item for item in known if item.place == attnum and item.fits(level.orders[position])]
+        found += [(Test(position, item.strategy, item.many), item.value) for item in matching]
     return found
 
 
@@ -102,7 +102,7 @@ def _are_partitions(relation: Relation) -> bool:
     return isinstance(relation, tree.Scan) and relation.part
 
 
-def first_of_each(sort: tree.Sort, top: tuple[Expression | None, Expression | None]) -> Relation:
+def limit_each_partition(sort: tree.Sort, top: tuple[Expression | None, Expression | None]) -> Relation:
     """Return the input of a top-N sort. For a partitioned table, each partition is first limited to its top rows."""
     limit, offset = top
     project, source, keys = None, sort.input, sort.keys
@@ -125,8 +125,8 @@ def _first(relation: Relation, keys: tuple[tree.SortKey, ...], count: Expression
     sides = []
     for side, columns in ((relation.left, relation.left_columns), (relation.right, relation.right_columns)):
         names: dict[tree.ColumnId, Expression] = {
-            made: tree.ColumnRef(own, oid)
-            for made, own, oid in zip(relation.columns, columns, relation.types, strict=True)
+            output: tree.ColumnRef(source, oid)
+            for output, source, oid in zip(relation.columns, columns, relation.types, strict=True)
         }
         sides.append(
             _first(side, tuple(replace(key, expression=substitute(key.expression, names)) for key in keys), count)

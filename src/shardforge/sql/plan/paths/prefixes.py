@@ -47,8 +47,8 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
         return ""
     assert literal is not None, "the empty text matches"
     prefix = _ESCAPE.sub(r"\1", literal[0])
-    is_cut = syntax == "regex" and len(pattern) > _PREFIX_MAX  # the unexamined rest may start with a quantifier
-    return prefix[:-1] if is_cut else prefix
+    is_truncated = syntax == "regex" and len(pattern) > _PREFIX_MAX  # the unexamined rest may start with a quantifier
+    return prefix[:-1] if is_truncated else prefix
 
 
 def _is_valid(regex: str) -> bool:

@@ -31,7 +31,7 @@ For `a @> b` this is ("contains", "within"): `a` contains `b`, and `b` is within
 argument cannot serve the condition.
 """
 
-_OF_RANGES: Final[dict[str, _Sides]] = {
+_RANGE_SIDES: Final[dict[str, _Sides]] = {
     "overlaps": ("overlaps", "overlaps"),
     "adjacent": ("adjacent", "adjacent"),
     "contains": ("contains", "within"),
@@ -41,7 +41,7 @@ _OF_RANGES: Final[dict[str, _Sides]] = {
     "overleft": ("ends no later", "ends no earlier"),
     "overright": ("starts no earlier", "starts no later"),
 }
-_BY_SOURCE: Final[dict[str, _Sides]] = {
+_SIDES_BY_PROSRC: Final[dict[str, _Sides]] = {
     "network_sub": ("strictly within", "strictly contains"),
     "network_subeq": ("within", "contains"),
     "network_sup": ("strictly contains", "strictly within"),
@@ -54,7 +54,7 @@ _BY_SOURCE: Final[dict[str, _Sides]] = {
     "tideq": ("same row", "same row"),
     **{
         form.format(name): sides
-        for name, sides in _OF_RANGES.items()
+        for name, sides in _RANGE_SIDES.items()
         for form in ("range_{}", "range_{}_multirange", "multirange_{}_range", "multirange_{}_multirange")
     },
 }
@@ -63,7 +63,7 @@ _BY_SOURCE: Final[dict[str, _Sides]] = {
 @cache
 def _sides_of(proc: int) -> _Sides:
     row = pgdata.proc_by_oid(proc)
-    return (None, None) if row is None else _BY_SOURCE.get(row.prosrc, (None, None))
+    return (None, None) if row is None else _SIDES_BY_PROSRC.get(row.prosrc, (None, None))
 
 
 def _regions(places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[tuple[Expression, Region]]:
@@ -71,9 +71,9 @@ def _regions(places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[t
     for condition in conditions:
         match condition:
             case tree.Call(proc=proc, args=(left, right)):
-                for relation, own, other in zip(_sides_of(proc), (left, right), (right, left), strict=True):
+                for relation, operand, other in zip(_sides_of(proc), (left, right), (right, left), strict=True):
                     if relation is not None and places.is_known(other):
-                        yield own, Region(relation, other, condition)
+                        yield operand, Region(relation, other, condition)
             case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=True):
                 if (relation := _sides_of(proc)[0]) is not None and places.is_known(array):
                     yield left, Region(relation, array, condition, many=True)
@@ -81,8 +81,8 @@ def _regions(places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[t
 
 def regions_of(places: KeyColumns, number: int, conditions: Sequence[Expression]) -> Iterator[Region]:
     """Yield the regions to which the conditions restrict the key column `number`."""
-    for own, region in _regions(places, conditions):
-        if (place := places.of(own)) is not None and place.number == number:
+    for operand, region in _regions(places, conditions):
+        if (place := places.of(operand)) is not None and place.number == number:
             yield region
 
 
@@ -101,8 +101,8 @@ def ctid_regions(places: KeyColumns, conditions: Sequence[Expression], estimates
     # A ctid that is derived from one column cannot locate its row if the shard key includes other columns.
     if number is not None and not set(scan.table.sharding.shard_key) <= {number}:
         return
-    for own, region in _regions(places, conditions):
-        if isinstance(own, tree.ColumnRef) and own.column == ctid:
+    for operand, region in _regions(places, conditions):
+        if isinstance(operand, tree.ColumnRef) and operand.column == ctid:
             # In a join, the lookup is repeated for each outer row. Skip the region if each lookup could be a table
             # scan, because the value may be a digest without its key. Row numbers are never digests.
             is_repeated = not region.many and walk.references(region.value) and not estimates.is_ctid(region.value)

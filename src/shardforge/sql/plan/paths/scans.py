@@ -50,25 +50,25 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
     reader = _Reader(context, scan, known)
     plan = reader.plan(TRUE, want)
     guarded = list(_guarded(context, reader, want))
-    sure = next((node for guard, node in guarded if guard is TRUE), None)
-    if sure is not None or not guarded:
-        return sure or plan
+    unconditional = next((node for guard, node in guarded if guard is TRUE), None)
+    if unconditional is not None or not guarded:
+        return unconditional or plan
     order = want.order if any(node.order for node in (plan, *(node for _, node in guarded))) else ()
 
     def finished(node: Node) -> Node:
         return steps.in_order(context.estimates, node, Requirements(order, want.rows))
 
     taken = want.rows if order == want.order else ALL.rows
-    whole, asked = finished(plan), _asked_by(plan)
+    default_plan, asked = finished(plan), _asked_by(plan)
 
     def is_gain(node: Node) -> bool:
-        # Also keep a guarded plan that uses an additional index condition. The estimate for `whole` is an average over
-        # all values, and an ordered scan may read far more rows when the guard is true.
-        return cost_of_first(finished(node), taken) < cost_of_first(whole, taken) or not _asked_by(node) <= asked
+        # Also keep a guarded plan that uses an additional index condition. The estimate for `default_plan` is an
+        # average over all values, and an ordered scan may read far more rows when the guard is true.
+        return cost_of_first(finished(node), taken) < cost_of_first(default_plan, taken) or not _asked_by(node) <= asked
 
     sides = [(guard, finished(node)) for guard, node in guarded if is_gain(node)]
     sides.sort(key=lambda side: cost_of_first(side[1], taken))
-    return steps.branched(sides[:_BRANCHES_MAX], whole, reader.columns(())) if sides else plan
+    return steps.branched(sides[:_BRANCHES_MAX], default_plan, reader.columns(())) if sides else plan
 
 
 def _asked_by(node: Node) -> set[int]:
@@ -150,7 +150,7 @@ class _Reader:
     def scan_by(self, path: Path, order: int = 0, checked: Sequence[Expression] | None = None) -> nodes.TableScan:
         """Build the scan for a path. Its filter is the conditions (or `checked`) that the path does not enforce."""
         scan, access = self.scan, path.access
-        rest = _left_by(access, self.conditions if checked is None else checked)
+        rest = _residual_conditions(access, self.conditions if checked is None else checked)
         columns, attnums = self.columns(rest), dict(scan.columns)
         numbers = tuple([attnums[column] for column in columns])
         # A data-modifying statement needs all columns, and rereads its rows by key.
@@ -176,11 +176,11 @@ class _Reader:
         paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
         narrow = [path for path in paths if path.used]
         scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
-        taken = ALL.rows if want.order else want.rows
-        path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], taken)))
-        walks = list(self.walks([path] if path.access.point else paths, want)) if want.order else []
-        if walks:
-            scans = [(one, self.scan_by(one, given)) for one, given in walks]
+        rows_needed = ALL.rows if want.order else want.rows
+        path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], rows_needed)))
+        ordered_paths = list(self.walks([path] if path.access.point else paths, want)) if want.order else []
+        if ordered_paths:
+            scans = [(one, self.scan_by(one, provided)) for one, provided in ordered_paths]
             path, best = min(scans, key=lambda pair: self._cost(pair[1], want))
         read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
         if advice := advice_for(self._context, self.places, self.conditions, want, read):
@@ -188,7 +188,7 @@ class _Reader:
         if path.access.point or "rival_indexes" in self._context.off:
             return best
         rivals = _rivals(path, narrow)
-        if taken < ALL.rows and any(map(is_bound, path.access.searches)):
+        if rows_needed < ALL.rows and any(map(is_bound, path.access.searches)):
             # Wide bounds would read most of an inverted index to return a few rows, so count its entries first.
             return self._race(paths[0], self.scan_by(paths[0]), [path, *rivals], want)
         return self._race(path, best, rivals, want) if rivals else best
@@ -201,9 +201,9 @@ class _Reader:
         """Yield the paths that provide a prefix of the requested order, each with the length of that prefix."""
         terms = terms_of(self.places, self.conditions)
         for path in paths if "index_order" not in self._context.off else ():
-            access, given = ordered(self.places, path.access, terms, want.order)
-            if given == len(want.order) or (given and want.few):
-                yield replace(path, access=access), given
+            access, provided = ordered(self.places, path.access, terms, want.order)
+            if provided == len(want.order) or (provided and want.few):
+                yield replace(path, access=access), provided
 
     def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Requirements) -> Node:
         """Combine the chosen scan with the rivals that execution may switch to. All yield the same columns."""
@@ -213,21 +213,21 @@ class _Reader:
             key = context.ids.take()
             scan = replace(scan, columns=(*scan.columns, (key, _ROW_KEY)))
         keys = want.order[: chosen.order]
-        left = [c for rival in (path, *rivals) for c in _left_by(rival.access, self.conditions)]
-        passed = frozenset((*self.columns(()), key, *walk.references((*left, *keys))))
+        residual = [c for rival in (path, *rivals) for c in _residual_conditions(rival.access, self.conditions)]
+        passed = frozenset((*self.columns(()), key, *walk.references((*residual, *keys))))
         reader = copy(self)
         reader.scan = replace(scan, passed=None if scan.passed is None else passed)
         first = replace(reader.scan_by(path, chosen.order), advice=chosen.advice)
         plans = [steps.in_order(context.estimates, reader.scan_by(rival), Requirements(keys)) for rival in rivals]
-        taken = steps.rows_to_read(context.estimates, first, want)
-        each = max(first.cost / path.entries, costs.ROW)  # cost per row of the scan
-        each = min(each, costs.ENTRY + costs.FETCH + costs.evaluation(self.conditions))
-        rival_leads = cost_of_first(plans[0], taken) < cost_of_first(first, taken)
+        rows_needed = steps.rows_to_read(context.estimates, first, want)
+        row_cost = max(first.cost / path.entries, costs.ROW)  # cost per row of the scan
+        row_cost = min(row_cost, costs.ENTRY + costs.FETCH + costs.evaluation(self.conditions))
+        rival_leads = cost_of_first(plans[0], rows_needed) < cost_of_first(first, rows_needed)
         return nodes.Race(
             columns=first.columns,
             scan=first,
             rivals=tuple(
-                nodes.Rival(rival.access, plan, pace=_PACE * each * rival.entries / plan.cost)
+                nodes.Rival(rival.access, plan, pace=_PACE * row_cost * rival.entries / plan.cost)
                 for rival, plan in zip(rivals, plans, strict=True)
             ),
             key=key,
@@ -237,10 +237,10 @@ class _Reader:
         )
 
 
-def _left_by(access: Access, conditions: Sequence[Expression]) -> list[Expression]:
+def _residual_conditions(access: Access, conditions: Sequence[Expression]) -> list[Expression]:
     """Return the conditions that an access does not enforce."""
-    taken = set(map(id, access.conditions))
-    return [condition for condition in conditions if id(condition) not in taken]
+    enforced = set(map(id, access.conditions))
+    return [condition for condition in conditions if id(condition) not in enforced]
 
 
 def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:

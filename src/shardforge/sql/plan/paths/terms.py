@@ -163,14 +163,14 @@ class KeyColumns:
 
     def of(self, expression: Expression) -> KeyColumn | None:
         """Return the column or index expression that an expression matches, if any."""
-        if (own := self._same_column(expression)) is not None:
-            return own
+        if (key_column := self._same_column(expression)) is not None:
+            return key_column
         plain = without_relabel(expression)
         if isinstance(plain, tree.ColumnRef):
-            own = self._columns.get(plain.column)
+            key_column = self._columns.get(plain.column)
         elif isinstance(plain, tree.CollationKey) and isinstance(column := without_relabel(plain.arg), tree.ColumnRef):
             plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.order)
-        return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
+        return next((place for indexed, place in self._expressions if indexed in (expression, plain)), key_column)
 
     def _same_column(self, expression: Expression) -> KeyColumn | None:
         """Return the column that an expression references.
@@ -289,10 +289,10 @@ def _from_list(places: KeyColumns, condition: tree.ScalarArrayOp) -> Iterator[Te
         return
     if not places.is_known(array) or not is_array(array.type):
         return
-    given = type_by_oid(array.type).element
-    if place.type == condition.left.type and are_mixed(place.type, given) and is_later(place.type, given):
+    element_type = type_by_oid(array.type).element
+    if place.type == condition.left.type and are_mixed(place.type, element_type) and is_later(place.type, element_type):
         yield Term(place.number, EQUAL, counterpart(array, place.type, "same"), condition, many=True)
-    elif same_key(place.type, given):
+    elif same_key(place.type, element_type):
         yield Term(place.number, EQUAL, array, condition, many=True)
 
 
@@ -306,14 +306,14 @@ def _from_arms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
         if not found[-1]:
             return
     for place in dict.fromkeys(term.place for term in found[0]):
-        equal = _of_each(found, place, (EQUAL,))
+        equal = _one_per_arm(found, place, (EQUAL,))
         if equal and not is_array(oid := equal[0].value.type) and type_by_oid(oid).array:
             values = tree.ArrayExpr(tuple(term.value for term in equal), type_by_oid(oid).array)
             exact = all(term.exact and term.condition is arm for term, arm in zip(equal, arms, strict=True))
             yield Term(place, EQUAL, values, condition, many=True, exact=exact)
             continue
         for strategy, strict in ((LESS_EQUAL, LESS), (GREATER_EQUAL, GREATER)):
-            bounds = _of_each(found, place, (strict, strategy, EQUAL))
+            bounds = _one_per_arm(found, place, (strict, strategy, EQUAL))
             order, *others = {term.order for term in bounds if term.strategy != EQUAL} or {""}
             if bounds and not others and not is_shape(oid := bounds[0].value.type):
                 # GREATEST ignores NULL, and an arm that compares with NULL matches no rows.
@@ -347,7 +347,7 @@ def _guarded(term: Term, parts: Sequence[Expression]) -> Term:
     return term if guard is None else replace(term, value=tree.Case(((guard, term.value),), None, term.value.type))
 
 
-def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
+def _one_per_arm(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
     """Return one matching term from each arm, or an empty list unless every arm has one."""
     found = [next((t for t in terms if t.place == place and t.strategy in strategies), None) for terms in arms]
     return [] if None in found else cast("list[Term]", found)

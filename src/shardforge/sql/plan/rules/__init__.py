@@ -16,7 +16,7 @@ from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
 from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
 from shardforge.sql.plan.rules.effect_order import effects_in_turn
-from shardforge.sql.plan.rules.equalities import pass_on_equalities
+from shardforge.sql.plan.rules.equalities import propagate_equalities
 from shardforge.sql.plan.rules.implied_arms import split_or
 from shardforge.sql.plan.rules.inlining import inline_with
 from shardforge.sql.plan.rules.late_subqueries import limits_before_subqueries
@@ -121,7 +121,7 @@ RULES: Final = (
     Rule(
         "pass_equalities",
         "Propagates an equality with a fixed value to the other side of a join, even into a grouping.",
-        lambda relation, _: pass_on_equalities(relation),
+        lambda relation, _: propagate_equalities(relation),
     ),
     Rule(
         "drop_joins",

@@ -26,7 +26,7 @@ from shardforge.sql.plan.logical import Relation, with_inputs
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 
-_PARSING: Final = 100.0
+_PARSING_COST: Final = 100.0
 """The cost of the text search parsing functions. An operator costs 1."""
 _UNKNOWN_ELEMENTS: Final = 10
 _HASHED_MIN: Final = 9
@@ -70,8 +70,8 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
         case tree.Call(proc=proc):
             known = catalog.routines.get(proc)
             if known is not None:
-                return _of_routine(known.routine, catalog)
-            return _PARSING if node.type in (oids.TSVECTOR, oids.TSQUERY) else 1.0
+                return _routine_cost(known.routine, catalog)
+            return _PARSING_COST if node.type in (oids.TSVECTOR, oids.TSQUERY) else 1.0
         case tree.ScalarArrayOp(array=array):
             match array:
                 case tree.Const(value=Array(elements=elements)) | tree.ArrayExpr(elements=elements):
@@ -96,7 +96,7 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
     return 0.0
 
 
-def _of_routine(routine: Routine, catalog: CatalogSnapshot) -> float:
+def _routine_cost(routine: Routine, catalog: CatalogSnapshot) -> float:
     """Return the declared cost, or the approximate cost of the body if PostgreSQL would inline it."""
     parts = list(_parse_nodes(_only_expression(routine)))
     if not parts or any(kind == "SubLink" for kind, _ in parts):

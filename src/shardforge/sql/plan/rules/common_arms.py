@@ -31,5 +31,5 @@ def _factored(condition: Expression) -> list[Expression]:
     if not common:
         return [condition]
     rests = [walk.conjunction([part for part in arm if part not in common]) for arm in arms]
-    left = tuple(rest for rest in rests if rest is not None)
-    return common if len(left) < len(rests) else [*common, tree.BoolOp("or", left)]
+    remaining = tuple(rest for rest in rests if rest is not None)
+    return common if len(remaining) < len(rests) else [*common, tree.BoolOp("or", remaining)]

@@ -23,10 +23,10 @@ def rows_needed(limit: Expression, offset: Expression | None) -> Expression:
     match limit, offset:
         case tree.Const(value=int() as taken), tree.Const(value=int() as skipped) if min(taken, skipped) >= 0:
             return tree.Const(taken + skipped if taken + skipped < 1 << 62 else None, oids.INT8)
-    most = tree.Const(1 << 62, oids.INT8)
-    small = tuple(tree.Call(469, (part, most), oids.BOOL, name="int8lt") for part in (limit, offset))
-    both = tree.Call(463, (limit, offset), oids.INT8, name="int8pl")
-    return tree.Case(((tree.BoolOp("and", small), both),), None, oids.INT8)
+    maximum = tree.Const(1 << 62, oids.INT8)
+    in_range = tuple(tree.Call(469, (part, maximum), oids.BOOL, name="int8lt") for part in (limit, offset))
+    total = tree.Call(463, (limit, offset), oids.INT8, name="int8pl")
+    return tree.Case(((tree.BoolOp("and", in_range), total),), None, oids.INT8)
 
 
 def limits_before_outer_joins(relation: Relation) -> Relation:
@@ -45,19 +45,19 @@ def _limit(limit: tree.Limit) -> tree.Limit:
         return limit
     outputs = dict(project.outputs)
     keys = tuple(replace(key, expression=substitute(key.expression, outputs)) for key in sort.keys)
-    lighter = _lighter(project.input, keys, rows_needed(limit.limit, limit.offset))
-    if lighter is project.input:
+    limited = _limit_left_side(project.input, keys, rows_needed(limit.limit, limit.offset))
+    if limited is project.input:
         return limit
-    sort = replace(sort, input=replace(project, input=lighter))
+    sort = replace(sort, input=replace(project, input=limited))
     return replace(limit, input=sort if above is None else replace(above, input=sort))
 
 
-def _lighter(relation: Relation, keys: tuple[tree.SortKey, ...], count: Expression) -> Relation:
+def _limit_left_side(relation: Relation, keys: tuple[tree.SortKey, ...], count: Expression) -> Relation:
     if not isinstance(relation, tree.Join) or relation.kind != "left":
         return relation
     if walk.is_volatile(relation) or not walk.references(keys) <= set(columns_of(relation.left)):
         return relation
-    below = _lighter(relation.left, keys, count)
+    below = _limit_left_side(relation.left, keys, count)
     if below is relation.left:
         below = tree.Limit(tree.Sort(relation.left, keys), count, None)
     return replace(relation, left=below)

@@ -27,7 +27,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, tells_equals_apart
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, distinguishes_equals
 from shardforge.sql.plan.lazy import leaves
 from shardforge.sql.plan.logical import (
     Relation,
@@ -43,7 +43,7 @@ from shardforge.sql.plan.logical import (
 from shardforge.sql.plan.rules.cheap_first import evaluation_cost
 from shardforge.sql.plan.rules.pushdown import for_sides
 
-_SCAN: Final = 3_000.0
+_SCAN_COST: Final = 3_000.0
 """The cost of a subquery that reads a table for each row. An operator costs 1, and a function 100."""
 
 
@@ -69,71 +69,71 @@ class _Turns:
             return None
         conditions = walk.conjuncts(node.condition)
         inner = replace(node, condition=None) if is_inner else node.input
-        if _is_planned_apart(inner) and (entered := self._entered(inner, list(conditions))) is not None:
-            return entered
-        own, staying = set(columns_of(inner)), []
+        if _is_planned_apart(inner) and (pushed := self._push_into_subquery(inner, list(conditions))) is not None:
+            return pushed
+        row_columns, remaining = set(columns_of(inner)), []
         for condition in conditions:
-            lower = _beside_effects(inner, condition) if self._is_guard(condition, inner, own) else None
+            lower = _beside_effects(inner, condition) if self._is_guard(condition, inner, row_columns) else None
             if lower is None:
-                staying.append(condition)
+                remaining.append(condition)
             else:
                 inner = lower
-        return self._filtered(self.everywhere(inner), list(self.everywhere(tuple(staying))), own)
+        return self._filtered(self.everywhere(inner), list(self.everywhere(tuple(remaining))), row_columns)
 
-    def _entered(self, relation: Relation, conditions: list[Expression]) -> Relation | None:
+    def _push_into_subquery(self, relation: Relation, conditions: list[Expression]) -> Relation | None:
         """Push conditions into a relation that PostgreSQL plans as a separate subquery, and apply the rule inside.
 
         Returns None if the conditions stay above the relation.
         """
         if isinstance(relation, tree.Filter):
-            return self._entered(relation.input, [*walk.conjuncts(relation.condition), *conditions])
+            return self._push_into_subquery(relation.input, [*walk.conjuncts(relation.condition), *conditions])
         if isinstance(relation, tree.SetOperation):
-            return self._in_branches(relation, conditions)
+            return self._push_into_branches(relation, conditions)
         values = dict(relation.outputs)
         if walk.has([values.get(column) for column in walk.references(conditions)], tree.Subquery):
             return None
         if is_declared_pure(relation.outputs):
-            lower = self._entered(relation.input, [substitute(one, values) for one in conditions])
+            lower = self._push_into_subquery(relation.input, [substitute(one, values) for one in conditions])
             return None if lower is None else replace(relation, input=lower, outputs=self.everywhere(relation.outputs))
         down = [one for one in conditions if _may_enter(relation, one)]
         if not any(acts_on(one, relation) for one in down):
             return None
         lower = replace(relation, input=with_conditions(relation.input, [substitute(one, values) for one in down]))
-        return self._above(lower, [one for one in conditions if one not in down])
+        return self._filter_above(lower, [one for one in conditions if one not in down])
 
-    def _in_branches(self, operation: tree.SetOperation, conditions: list[Expression]) -> Relation | None:
+    def _push_into_branches(self, operation: tree.SetOperation, conditions: list[Expression]) -> Relation | None:
         subqueries = [node for node in walk.nodes(conditions) if isinstance(node, tree.Subquery)]
         if operation.orders or not is_pure(subqueries):  # each branch would rerun the subquery
             return None
-        down = conditions if _appends(operation) else [one for one in conditions if _may_enter(operation, one)]
-        acting = [one for one in down if acts_on(one, operation)]
-        if not acting and not (walk.has(down, tree.Subquery) and has_effects(operation)):
+        pushed = conditions if _is_union_all(operation) else [one for one in conditions if _may_enter(operation, one)]
+        effectful = [one for one in pushed if acts_on(one, operation)]
+        if not effectful and not (walk.has(pushed, tree.Subquery) and has_effects(operation)):
             return None
-        if not _appends(operation) and any(
-            tells_equals_apart(one, operation.columns) for one in down if one not in acting
+        if not _is_union_all(operation) and any(
+            distinguishes_equals(one, operation.columns) for one in pushed if one not in effectful
         ):
             return None
-        left, right = map(self._branch, (operation.left, operation.right), for_sides(operation, down))
-        staying = self.everywhere(tuple(one for one in conditions if one not in down))
-        return self._filtered(replace(operation, left=left, right=right), list(staying), set(operation.columns))
+        left, right = map(self._branch, (operation.left, operation.right), for_sides(operation, pushed))
+        remaining = self.everywhere(tuple(one for one in conditions if one not in pushed))
+        return self._filtered(replace(operation, left=left, right=right), list(remaining), set(operation.columns))
 
     def _branch(self, branch: Relation, conditions: list[Expression]) -> Relation:
-        own = set(columns_of(branch))
-        late = [] if _is_appended_scan(branch) else [one for one in conditions if _needs_subplan(one, own)]
-        return self._above(with_conditions(branch, [one for one in conditions if one not in late]), late)
+        row_columns = set(columns_of(branch))
+        late = [] if _is_appended_scan(branch) else [one for one in conditions if _needs_subplan(one, row_columns)]
+        return self._filter_above(with_conditions(branch, [one for one in conditions if one not in late]), late)
 
-    def _above(self, relation: Relation, conditions: list[Expression]) -> Relation:
+    def _filter_above(self, relation: Relation, conditions: list[Expression]) -> Relation:
         """Rewrite a relation, and put the conditions above it without pushing them in."""
         staying = list(self.everywhere(tuple(conditions)))
         return self._filtered(self.everywhere(relation), staying, set(columns_of(relation)))
 
-    def _filtered(self, inner: Relation, conditions: list[Expression], own: set[ColumnId]) -> Relation:
-        acting = [condition for condition in conditions if acts_on(condition, inner)]
-        if not acting or not walk.has(conditions, tree.Subquery):
+    def _filtered(self, inner: Relation, conditions: list[Expression], row_columns: set[ColumnId]) -> Relation:
+        effectful = [condition for condition in conditions if acts_on(condition, inner)]
+        if not effectful or not walk.has(conditions, tree.Subquery):
             return with_conditions(inner, conditions)
-        ordered = [one for one in conditions if one in acting or walk.has(one, tree.Subquery)]
+        ordered = [one for one in conditions if one in effectful or walk.has(one, tree.Subquery)]
         result = with_conditions(inner, [one for one in conditions if one not in ordered])
-        for condition in sorted(ordered, key=lambda one: self._cost(one, own)):
+        for condition in sorted(ordered, key=lambda one: self._cost(one, row_columns)):
             result = tree.Filter(result, condition)
         return result
 
@@ -144,7 +144,7 @@ class _Turns:
         """
         if acts_on(condition, inner):  # below a join, it would act on other rows
             return not walk.has(inner, tree.Join)
-        return walk.has(condition, tree.Subquery) and is_pure(condition) and self._cost(condition, own) < _SCAN
+        return walk.has(condition, tree.Subquery) and is_pure(condition) and self._cost(condition, own) < _SCAN_COST
 
     def _cost(self, condition: Expression, own: set[ColumnId]) -> float:
         """Return PostgreSQL's cost of a condition for each row, whose columns are `own`.
@@ -152,14 +152,14 @@ class _Turns:
         A semi join costs -inf so that it sorts first, and an anti join +inf so that it sorts last.
         """
         match condition:
-            case tree.Subquery() if _is_joined(condition, own):
+            case tree.Subquery() if _becomes_join(condition, own):
                 return -math.inf
-            case tree.BoolOp(op="not", args=(tree.Subquery(kind="exists") as absent,)) if _is_joined(absent, own):
+            case tree.BoolOp(op="not", args=(tree.Subquery(kind="exists") as absent,)) if _becomes_join(absent, own):
                 return math.inf
         cost = evaluation_cost(walk.rewrite(condition, _only_test), self._catalog)
         for leaf, _ in leaves(condition):
             if isinstance(leaf, tree.Subquery) and _runs_for_each_row(leaf, own):
-                cost += _SCAN if walk.has(leaf.query, tree.Scan) else evaluation_cost(leaf.query, self._catalog)
+                cost += _SCAN_COST if walk.has(leaf.query, tree.Scan) else evaluation_cost(leaf.query, self._catalog)
         return cost
 
 
@@ -175,7 +175,7 @@ def _is_planned_apart(relation: Relation) -> bool:
     return isinstance(relation, tree.SetOperation)
 
 
-def _appends(relation: Relation) -> bool:
+def _is_union_all(relation: Relation) -> bool:
     return isinstance(relation, tree.SetOperation) and relation.op == "union" and relation.all
 
 
@@ -183,7 +183,7 @@ def _is_appended_scan(branch: Relation) -> bool:
     """Whether PostgreSQL flattens a branch of UNION ALL, and so evaluates all conditions in the branch's scans."""
     while isinstance(branch, tree.Project) and is_declared_pure(branch.outputs):
         branch = branch.input
-    return isinstance(branch, tree.Scan | tree.Values) or _appends(branch)
+    return isinstance(branch, tree.Scan | tree.Values) or _is_union_all(branch)
 
 
 def _may_enter(subquery: Relation, condition: Expression) -> bool:
@@ -195,7 +195,7 @@ def _admits(subquery: Relation, used: set[ColumnId]) -> bool:
     if isinstance(subquery, tree.SetOperation):
         sides = (subquery.left, subquery.left_columns), (subquery.right, subquery.right_columns)
         return subquery.op != "except" and all(
-            _admits(side, {own for own, made in zip(columns, subquery.columns, strict=True) if made in used})
+            _admits(side, {source for source, output in zip(columns, subquery.columns, strict=True) if output in used})
             for side, columns in sides
         )
     if not isinstance(subquery, tree.Project):
@@ -207,10 +207,10 @@ def _admits(subquery: Relation, used: set[ColumnId]) -> bool:
     return not (is_cast_of_branch and any(map(is_computed, values)))
 
 
-def _needs_subplan(condition: Expression, own: set[ColumnId]) -> bool:
+def _needs_subplan(condition: Expression, row_columns: set[ColumnId]) -> bool:
     """Whether a condition has a subquery that PostgreSQL does not evaluate just once in advance."""
     subqueries = (leaf for leaf, _ in leaves(condition) if isinstance(leaf, tree.Subquery))
-    return any(one.kind in ("any", "all") or not own.isdisjoint(free_columns(one.query)) for one in subqueries)
+    return any(one.kind in ("any", "all") or not row_columns.isdisjoint(free_columns(one.query)) for one in subqueries)
 
 
 def _beside_effects(relation: Relation, guard: Expression) -> Relation | None:
@@ -244,17 +244,17 @@ def _only_test(node: Any) -> Any:
     return tree.ColumnRef(ColumnId(0), node.type) if node.test is None else walk.rewrite(node.test, _only_test)
 
 
-def _is_joined(subquery: tree.Subquery, own: set[ColumnId]) -> bool:
+def _becomes_join(subquery: tree.Subquery, row_columns: set[ColumnId]) -> bool:
     """Whether PostgreSQL converts a subquery that is an entire condition into a join."""
-    is_correlated = not own.isdisjoint(free_columns(subquery.query))
+    is_correlated = not row_columns.isdisjoint(free_columns(subquery.query))
     if subquery.kind == "exists":
         return is_correlated and is_pure(subquery)
     return subquery.kind == "any" and not is_correlated and is_pure(subquery.test)
 
 
-def _runs_for_each_row(subquery: tree.Subquery, own: set[ColumnId]) -> bool:
+def _runs_for_each_row(subquery: tree.Subquery, row_columns: set[ColumnId]) -> bool:
     """Whether PostgreSQL neither computes its value once nor hashes its rows."""
-    if subquery.kind == "all" or not own.isdisjoint(free_columns(subquery.query)):
+    if subquery.kind == "all" or not row_columns.isdisjoint(free_columns(subquery.query)):
         return True
     comparisons = map(as_comparison, walk.conjuncts(subquery.test))
     return subquery.kind == "any" and not all(one is not None and one.strategy == EQUAL for one in comparisons)

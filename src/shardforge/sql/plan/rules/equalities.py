@@ -21,9 +21,9 @@ from shardforge.sql.types import oids
 _INTEGERS: Final = frozenset((oids.INT2, oids.INT4, oids.INT8))
 
 
-def pass_on_equalities(relation: Relation) -> Relation:
+def propagate_equalities(relation: Relation) -> Relation:
     """Propagate equalities across every join in a relation."""
-    relation = with_inputs(relation, pass_on_equalities)
+    relation = with_inputs(relation, propagate_equalities)
     return _join(relation) if isinstance(relation, tree.Join) else relation
 
 
@@ -50,7 +50,7 @@ def _given(join: tree.Join, source: Relation, target: Relation) -> Relation:
                 added += [new for new in found if new is not None][:1]
     if not added or not may_be_narrowed(target):
         return target
-    return pass_on_equalities(push_down_conditions(with_conditions(target, added)))
+    return propagate_equalities(push_down_conditions(with_conditions(target, added)))
 
 
 def equalities(relation: Relation) -> Iterator[tuple[Expression, Expression, int]]:

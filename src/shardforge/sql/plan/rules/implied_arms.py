@@ -51,20 +51,20 @@ def _narrowed(side: Relation, ors: list[Expression]) -> Relation:
     """Push into `side` the single-table conditions that the ORs imply."""
     implied: list[Expression] = []
     for columns, condition in product(_tables(side), ors):
-        asked = [_about(arm, columns) for arm in each(arms_of(condition))]
-        if all(asked) and not walk.references(condition) <= columns:
-            implied.append(tree.BoolOp("or", tuple(filter(None, asked))))
+        restrictions = [_comparisons_on(arm, columns) for arm in each(arms_of(condition))]
+        if all(restrictions) and not walk.references(condition) <= columns:
+            implied.append(tree.BoolOp("or", tuple(filter(None, restrictions))))
     return push_into(side, implied)
 
 
-def _about(arm: Expression, columns: set[ColumnId]) -> Expression | None:
+def _comparisons_on(arm: Expression, columns: set[ColumnId]) -> Expression | None:
     """Return an arm's comparisons on these columns.
 
     Comparisons of parameters alone are included, because they may keep a later comparison from failing.
     """
-    own = [part for part in walk.conjuncts(arm) if walk.references(part) <= columns and is_discreet(part)]
-    own = [part for part in own if not walk.has(part, LazyColumn)]
-    return walk.conjunction(own) if walk.references(own) else None
+    comparisons = [part for part in walk.conjuncts(arm) if walk.references(part) <= columns and is_discreet(part)]
+    comparisons = [part for part in comparisons if not walk.has(part, LazyColumn)]
+    return walk.conjunction(comparisons) if walk.references(comparisons) else None
 
 
 def _tables(side: Relation) -> Iterator[set[ColumnId]]:

@@ -27,7 +27,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
     """Apply the rule. References from other parts of `statement`, such as RETURNING, are counted too."""
     if not walk.has(relation, tree.With):
         return relation
-    everywhere, here = _readers(statement), _readers(relation)
+    total_uses, local_uses = _readers(statement), _readers(relation)
     inlined: dict[int, Relation] = {}
 
     def change(node: Any) -> Any:
@@ -40,8 +40,8 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         kept = []
         for cte in node.ctes:
             changed = walk.transformed(cte, change)
-            is_free = everywhere[cte.name] == here[cte.name] == 1 and cte.name not in staying
-            if is_free and _may_move(changed, is_repeated=cte.name in repeated):
+            is_movable = total_uses[cte.name] == local_uses[cte.name] == 1 and cte.name not in pinned
+            if is_movable and _may_inline(changed, is_repeated=cte.name in repeated):
                 inlined[cte.name] = changed.query
             else:
                 kept.append(changed)
@@ -49,7 +49,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         return replace(node, ctes=tuple(kept), body=body) if kept else body
 
     in_changes = _readers(tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Change)))
-    staying = in_changes.keys() | _over_working_tables(relation)
+    pinned = in_changes.keys() | _over_working_tables(relation)
     repeated = _readers(tuple(_repeated_parts(relation)))
     return walk.transformed(relation, change)
 
@@ -80,7 +80,7 @@ def _repeated_parts(relation: Relation) -> Iterator[Any]:
             yield node.recursive[1]
 
 
-def _may_move(cte: tree.Cte, *, is_repeated: bool) -> bool:
+def _may_inline(cte: tree.Cte, *, is_repeated: bool) -> bool:
     if cte.materialized or cte.recursive is not None:
         return False
     if is_repeated and walk.has(cte.query, tree.Aggregate, tree.Distinct, tree.Window, tree.Limit):

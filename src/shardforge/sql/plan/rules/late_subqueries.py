@@ -23,7 +23,7 @@ from shardforge.sql.plan.logical import (
     columns_of,
     is_computed,
     is_pure,
-    passing_on,
+    pass_through,
     substitute,
     with_inputs,
 )
@@ -42,7 +42,7 @@ def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late
     """Split off the outputs that are not `used` for sorting or locking. Returns None if nothing can be postponed."""
     if not isinstance(relation, tree.Project):
         return None
-    relation = _flat(relation)
+    relation = _merge_projections(relation)
     late = {c: value for c, value in relation.outputs if c not in used and is_computed(value) and is_pure(value)}
     if late and (changes := observable(relation)):
         late = {column: value for column, value in late.items() if not sees(value, changes)}
@@ -59,7 +59,7 @@ def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late
     needed = walk.references(tuple(early.values()))
     later: list[Apply] = []
     for apply in applies:
-        if apply.column in needed or not _may_wait(apply):
+        if apply.column in needed or not _may_postpone(apply):
             needed |= walk.references((apply.subquery, apply.reached))
         else:
             later.append(apply)
@@ -68,15 +68,15 @@ def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late
     for apply in reversed(applies):
         if apply.column not in moved:
             below = replace(apply, input=below)
-    wanted = walk.references((tuple(late.values()), tuple((apply.subquery, apply.reached) for apply in later)))
+    late_inputs = walk.references((tuple(late.values()), tuple((apply.subquery, apply.reached) for apply in later)))
     for column in columns_of(below):
-        if column in wanted:
+        if column in late_inputs:
             early.setdefault(column, tree.ColumnRef(column, 0))
-    lighter = replace(relation, input=below, outputs=tuple(early.items()))
-    return lighter, _Late(tuple(reversed(later)), tuple(late.items()))
+    reduced = replace(relation, input=below, outputs=tuple(early.items()))
+    return reduced, _Late(tuple(reversed(later)), tuple(late.items()))
 
 
-def _may_wait(relation: Relation) -> bool:
+def _may_postpone(relation: Relation) -> bool:
     """Whether a node maps each row to exactly one row, without side effects."""
     if isinstance(relation, Apply):
         return relation.lazy or is_pure(relation.subquery)
@@ -86,7 +86,7 @@ def _may_wait(relation: Relation) -> bool:
 def _with_late(relation: Relation, late: _Late, columns: tuple[ColumnId, ...]) -> Relation:
     for apply in late.applies:
         relation = replace(apply, input=relation)
-    return tree.Project(relation, tuple((dict(passing_on(columns)) | dict(late.outputs)).items()))
+    return tree.Project(relation, tuple((dict(pass_through(columns)) | dict(late.outputs)).items()))
 
 
 def limits_before_subqueries(relation: Relation) -> Relation:
@@ -98,7 +98,7 @@ def limits_before_subqueries(relation: Relation) -> Relation:
 def _limit(limit: tree.Limit) -> Relation:
     """Move everything that can be postponed above one LIMIT."""
     inner: Relation = limit.input
-    if _may_wait(inner):
+    if _may_postpone(inner):
         lower = replace(limit, input=inner.input)
         below = _limit(lower)
         computes = isinstance(inner, Apply) or any(is_computed(value) for _, value in inner.outputs)
@@ -114,13 +114,13 @@ def _limit(limit: tree.Limit) -> Relation:
     postponed = _postponed(inner, used)
     if postponed is None:
         return limit
-    lighter, late = postponed
+    reduced, late = postponed
     for step in reversed(steps):
-        lighter = replace(step, input=lighter)
-    return _with_late(lighter, late, columns_of(limit))
+        reduced = replace(step, input=reduced)
+    return _with_late(reduced, late, columns_of(limit))
 
 
-def _flat(project: tree.Project) -> tree.Project:
+def _merge_projections(project: tree.Project) -> tree.Project:
     """Merge stacked projections, as long as nothing would be computed twice."""
     while isinstance(project.input, tree.Project) and isinstance(project.input.input, tree.Project | Apply):
         inner = dict(project.input.outputs)

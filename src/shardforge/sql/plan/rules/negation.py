@@ -32,9 +32,9 @@ def negated(condition: Expression) -> Expression:
                 return opposite
         case tree.NullTest(row=False) | tree.BooleanTest() | tree.DistinctTest():
             return replace(condition, negated=not condition.negated)
-        case tree.Call(proc=proc, variant=0) if (row := _opposites().get(proc)) is not None:
+        case tree.Call(proc=proc, variant=0) if (row := _negators().get(proc)) is not None:
             return replace(condition, proc=row.oid, name=row.proname)
-        case tree.ScalarArrayOp(proc=proc, use_or=False) if (row := _opposites().get(proc)) is not None:
+        case tree.ScalarArrayOp(proc=proc, use_or=False) if (row := _negators().get(proc)) is not None:
             return replace(condition, proc=row.oid, use_or=True)
         case tree.Case(whens=whens, otherwise=otherwise, subject=None):
             arms = tuple((when, negated(then)) for when, then in whens)
@@ -57,7 +57,7 @@ def may_narrow(condition: Expression) -> bool:
 
 
 @cache
-def _opposites() -> dict[int, pgdata.ProcRow]:
+def _negators() -> dict[int, pgdata.ProcRow]:
     """Map each btree operator's function to its negator's, and back. The orders are total, so the negation is exact."""
     found: dict[int, pgdata.ProcRow] = {}
     for oid in {member.amopopr for member in pgdata.amops() if member.amname == "btree"}:

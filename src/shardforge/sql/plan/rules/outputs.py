@@ -27,7 +27,7 @@ from shardforge.sql.plan.logical import (
     is_computed,
     is_declared_pure,
     is_null_with,
-    passing_on,
+    pass_through,
     substitute,
 )
 
@@ -56,7 +56,7 @@ def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation,
     raising.staying |= {
         *stored.values(),
         *walk.references(change.returning_expressions),
-        *_given_to_subqueries(assignments),
+        *_subquery_inputs(assignments),
     }
     return raising.taken(change.source, nullable=False)
 
@@ -103,7 +103,7 @@ def _always_reached(expressions: tuple[Any, ...]) -> list[Any]:
     return [leaf for leaf, guards in leaves(expressions) if not guards]
 
 
-def _given_to_subqueries(expressions: tuple[Any, ...]) -> set[ColumnId]:
+def _subquery_inputs(expressions: tuple[Any, ...]) -> set[ColumnId]:
     """Return the columns used by subqueries that run for every row.
 
     These columns are computed before the subquery runs, instead of once for each of the subquery's rows.
@@ -134,7 +134,7 @@ class _Raising:
             if isinstance(node, tree.Change):  # it is planned as a separate statement
                 return node
             if _filters_outputs(node):
-                return self._behind_barrier(node)
+                return self._raise_above_barrier(node)
             return self._over(node, nullable=False)[0] if isinstance(node, _COMPUTING) else None
 
         return walk.transformed(value, change)
@@ -148,7 +148,7 @@ class _Raising:
             case tree.Project():
                 return self._project(self._over(relation, nullable=False)[0], nullable=nullable)
             case tree.AllowedRows() if _filters_outputs(relation):
-                raised = self._behind_barrier(relation)
+                raised = self._raise_above_barrier(relation)
                 return self._project(raised, nullable=nullable) if isinstance(raised, tree.Project) else (raised, {})
             case tree.Filter() | tree.Window():
                 return self._over(relation, nullable=nullable)
@@ -159,31 +159,31 @@ class _Raising:
                 right, of_right = self.taken(relation.right, nullable=nullable or kind in ("left", "full"))
                 values = of_left | of_right
                 return replace(
-                    relation, left=left, right=right, condition=self._using(relation.condition, values)
+                    relation, left=left, right=right, condition=self._substitute_outputs(relation.condition, values)
                 ), values
         return self.everywhere(relation), {}
 
-    def _behind_barrier(self, barrier: tree.AllowedRows) -> Relation:
+    def _raise_above_barrier(self, barrier: tree.AllowedRows) -> Relation:
         """Compute outputs only after a security barrier's conditions, because an error could quote a hidden row."""
-        above, self.staying = self.staying, set()
-        self._uses.update(above - self._uses.keys())  # RETURNING is not counted among the uses
+        outer_staying, self.staying = self.staying, set()
+        self._uses.update(outer_staying - self._uses.keys())  # RETURNING is not counted among the uses
         inner, values = self.taken(barrier.input, nullable=False)
-        self.staying = above
+        self.staying = outer_staying
         allowed = replace(barrier, input=inner)
         used = tuple((column, value) for column, value in values.items() if self._uses[column])
-        return tree.Project(allowed, (*passing_on(columns_of(inner)), *used)) if used else allowed
+        return tree.Project(allowed, (*pass_through(columns_of(inner)), *used)) if used else allowed
 
     def _over(self, relation: Any, *, nullable: bool) -> tuple[Any, Outputs]:
         """Pull outputs out of a node's input, and substitute them into the node's own expressions."""
         inner, values = self.taken(relation.input, nullable=nullable)
-        own = {name: getattr(relation, name) for name in walk.field_names(type(relation)) or () if name != "input"}
-        if values and (given := _given_to_subqueries(tuple(own.values())) & values.keys()):
-            computed = ((column, values.pop(column)) for column in sorted(given))
-            inner = tree.Project(inner, (*passing_on(columns_of(inner)), *computed))
-        own = {name: self._using(field, values) for name, field in own.items()}
-        return replace(relation, input=inner, **own), values
+        fields = {name: getattr(relation, name) for name in walk.field_names(type(relation)) or () if name != "input"}
+        if values and (subquery_inputs := _subquery_inputs(tuple(fields.values())) & values.keys()):
+            computed = ((column, values.pop(column)) for column in sorted(subquery_inputs))
+            inner = tree.Project(inner, (*pass_through(columns_of(inner)), *computed))
+        fields = {name: self._substitute_outputs(field, values) for name, field in fields.items()}
+        return replace(relation, input=inner, **fields), values
 
-    def _using(self, expressions: Any, values: Outputs) -> Any:
+    def _substitute_outputs(self, expressions: Any, values: Outputs) -> Any:
         expressions = self.everywhere(expressions)
         return substitute(expressions, values) if values else expressions
 
@@ -191,12 +191,12 @@ class _Raising:
         values = {column: value for column, value in project.outputs if self._may_move(column, value)}
         if values and (changes := observable(project)):
             values = {column: value for column, value in values.items() if not sees(value, changes)}
-        own = set(columns_of(project.input)) if values else set()
+        input_columns = set(columns_of(project.input)) if values else set()
         if nullable:
-            values = {column: value for column, value in values.items() if is_null_with(value, own)}
+            values = {column: value for column, value in values.items() if is_null_with(value, input_columns)}
         outputs = {column: value for column, value in project.outputs if column not in values}
         for node in walk.nodes([value for column, value in values.items() if self._uses[column]]):
-            if isinstance(node, tree.ColumnRef) and node.column in own:
+            if isinstance(node, tree.ColumnRef) and node.column in input_columns:
                 outputs.setdefault(node.column, node)
         return replace(project, outputs=tuple(outputs.items())), values
 

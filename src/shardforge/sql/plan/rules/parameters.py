@@ -33,7 +33,7 @@ def subqueries_as_parameters(relation: Relation) -> Relation:
 def _query(root: Relation) -> Relation:
     """Rewrite a part that runs as a unit, possibly once per outer row, and put its parameters above it."""
     found: list[Apply] = []
-    own = defined(root)
+    defined_columns = defined(root)
 
     def visit(relation: Relation) -> Relation:
         match relation:
@@ -46,9 +46,9 @@ def _query(root: Relation) -> Relation:
                 return replace(relation, input=visit(inner), subquery=replace(subquery, query=query))
             case tree.Filter(input=inner, condition=condition):
                 taken: list[Apply] = []
-                inner = _without(visit(inner), walk.references(condition), own, taken)
+                inner = _extract_parameters(visit(inner), walk.references(condition), defined_columns, taken)
                 found.extend(taken)
-                return tree.Filter(inner, _lazily(condition, {apply.column: apply.subquery for apply in taken}))
+                return tree.Filter(inner, _with_lazy_refs(condition, {apply.column: apply.subquery for apply in taken}))
         return with_inputs(relation, visit)
 
     root = visit(root)
@@ -57,22 +57,22 @@ def _query(root: Relation) -> Relation:
     return root
 
 
-def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken: list[Apply]) -> Relation:
+def _extract_parameters(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken: list[Apply]) -> Relation:
     """Remove the subqueries that can be parameters from a condition's input, and append them to `taken`."""
     if not isinstance(relation, Apply):
         return relation
     subquery = relation.subquery
     if relation.column in used and subquery.test is None and own.isdisjoint(free_columns(subquery)):
         taken.append(relation)
-        return _without(relation.input, used, own, taken)
-    inner = _without(relation.input, used - walk.references(subquery), own, taken)
+        return _extract_parameters(relation.input, used, own, taken)
+    inner = _extract_parameters(relation.input, used - walk.references(subquery), own, taken)
     reached = relation.reached
     if not walk.references(reached).isdisjoint(apply.column for apply in taken):
         reached = None  # evaluating it would run the subquery of a new parameter
     return replace(relation, input=inner, reached=reached)
 
 
-def _lazily(condition: tree.Expression, subqueries: dict[ColumnId, tree.Subquery]) -> tree.Expression:
+def _with_lazy_refs(condition: tree.Expression, subqueries: dict[ColumnId, tree.Subquery]) -> tree.Expression:
     """Make a condition read the parameters lazily. A parameter is never volatile, since all rows see one value."""
 
     def change(node: Any) -> Any:

@@ -21,7 +21,7 @@ from shardforge.sql.plan.logical import (
     columns_of,
     free_columns,
     is_repeatable,
-    passing_on,
+    pass_through,
     substitute,
     with_conditions,
     with_inputs,
@@ -52,12 +52,12 @@ def _from_left(join: tree.Join) -> Relation | None:
     left = join.left
     if isinstance(left, tree.Project) and _may_move(left, nullable=join.kind == "full"):
         values = dict(left.outputs)
-        if _is_costly(values, (join.condition, join.right if join.lateral else None)):
+        if _uses_subquery_output(values, (join.condition, join.right if join.lateral else None)):
             return None
         right = substitute(join.right, values) if join.lateral else join.right
         below = replace(join, left=left.input, right=right, condition=substitute(join.condition, values))
         return _over(_join(below), columns_of(join), values)
-    if isinstance(left, Apply) and join.kind != "full" and _is_idle(left, join):
+    if isinstance(left, Apply) and join.kind != "full" and _is_unused_by_join(left, join):
         return replace(left, input=_join(replace(join, left=left.input)))
     return None
 
@@ -66,11 +66,11 @@ def _from_right(join: tree.Join) -> Relation | None:
     right = join.right
     if isinstance(right, tree.Project) and _may_move(right, nullable=join.kind in ("left", "full")):
         values = dict(right.outputs)
-        if _is_costly(values, join.condition):
+        if _uses_subquery_output(values, join.condition):
             return None
         below = replace(join, right=right.input, condition=substitute(join.condition, values))
         return _over(_join(below), columns_of(join), values)
-    if isinstance(right, Apply) and join.kind == "inner" and _is_idle(right, replace(join, lateral=False)):
+    if isinstance(right, Apply) and join.kind == "inner" and _is_unused_by_join(right, replace(join, lateral=False)):
         return replace(right, input=_join(replace(join, right=right.input)))
     return None
 
@@ -78,23 +78,23 @@ def _from_right(join: tree.Join) -> Relation | None:
 def _may_move(project: tree.Project, *, nullable: bool) -> bool:
     if not nullable:
         return not walk.is_volatile(project.outputs)
-    own = set(columns_of(project.input))
-    return all(isinstance(value, tree.ColumnRef) and value.column in own for _, value in project.outputs)
+    input_columns = set(columns_of(project.input))
+    return all(isinstance(value, tree.ColumnRef) and value.column in input_columns for _, value in project.outputs)
 
 
-def _is_costly(values: Mapping[ColumnId, Expression], users: object) -> bool:
+def _uses_subquery_output(values: Mapping[ColumnId, Expression], users: object) -> bool:
     """Whether the join itself uses an output that runs a subquery."""
     return any(walk.has(values[column], LazyColumn) for column in walk.references(users) & values.keys())
 
 
-def _is_idle(apply: Apply, join: tree.Join) -> bool:
+def _is_unused_by_join(apply: Apply, join: tree.Join) -> bool:
     """Whether the join does not use a subquery's value, and the subquery may safely move above it."""
     used = walk.references((join.condition, join.right if join.lateral else None))
     return apply.column not in used and is_repeatable(apply.subquery)
 
 
 def _over(below: Relation, columns: tuple[ColumnId, ...], values: Mapping[ColumnId, Expression]) -> Relation:
-    outputs = tuple((column, values.get(column, same)) for column, same in passing_on(columns))
+    outputs = tuple((column, values.get(column, same)) for column, same in pass_through(columns))
     if isinstance(below, tree.Project) and all(isinstance(value, tree.ColumnRef) for _, value in below.outputs):
         return tree.Project(below.input, substitute(outputs, dict(below.outputs)))
     return tree.Project(below, outputs)
@@ -106,6 +106,6 @@ def _without_lateral(join: tree.Join) -> Relation:
         right, conditions = join.right.input, walk.conjuncts(join.right.condition)
     if not left.isdisjoint(free_columns(right)) or not is_repeatable(join.right):
         return join
-    own = [part for part in conditions if left.isdisjoint(walk.references(part))]
-    joining = [*(part for part in conditions if part not in own), *walk.conjuncts(join.condition)]
-    return replace(join, right=with_conditions(right, own), condition=walk.conjunction(joining), lateral=False)
+    local = [part for part in conditions if left.isdisjoint(walk.references(part))]
+    joining = [*(part for part in conditions if part not in local), *walk.conjuncts(join.condition)]
+    return replace(join, right=with_conditions(right, local), condition=walk.conjunction(joining), lateral=False)

@@ -20,7 +20,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, summary
 from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import is_discreet, is_leakproof, tells_equals_apart
+from shardforge.sql.plan.comparisons import distinguishes_equals, is_discreet, is_leakproof
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import (
     RANKS,
@@ -59,7 +59,7 @@ def _everywhere(relation: Relation, conditions: Conditions) -> Relation:
 def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
     yield_point()
     if conditions and (compared := _compared(relation)):
-        staying = [part for part in conditions if tells_equals_apart(part, compared)]
+        staying = [part for part in conditions if distinguishes_equals(part, compared)]
         if staying:
             return with_conditions(push(relation, [part for part in conditions if part not in staying]), staying)
     match relation:
@@ -73,11 +73,11 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             return with_conditions(push_below(relation, down, push), [part for part in conditions if part not in down])
         case tree.Project(input=tree.Window() as window, outputs=outputs) if conditions and summary(outputs) & CHANGES:
             values = dict(outputs)
-            early, late = walk.partition(conditions, lambda part: _spares_rows(substitute(part, values), window))
-            down, up = _through(early, values, set(values))
+            early, late = walk.partition(conditions, lambda part: _precedes_outputs(substitute(part, values), window))
+            down, up = _split_through_outputs(early, values, set(values))
             return with_conditions(replace(relation, input=push(window, down)), up + late)
         case tree.Project(input=inner, outputs=outputs) | tree.ProjectSet(input=inner, outputs=outputs):
-            down, up = _through(conditions, dict(outputs), set(dict(outputs)))
+            down, up = _split_through_outputs(conditions, dict(outputs), set(dict(outputs)))
             return with_conditions(replace(relation, input=push(inner, down)), up)
         case tree.Join():
             return _join(push, relation, conditions)
@@ -88,12 +88,12 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             return with_conditions(_apply(push, replace(relation, input=push(inner, down))), up)
         case tree.Aggregate(input=inner, keys=keys, sets=sets):
             own = set(columns_of(relation))
-            down, up = ([], conditions) if sets is not None else _through(conditions, dict(keys), own)
+            down, up = ([], conditions) if sets is not None else _split_through_outputs(conditions, dict(keys), own)
             return with_conditions(replace(relation, input=push(inner, down)), up)
         case tree.Window(input=inner) | tree.Distinct(input=inner, on=(_, *_)):
             by = _partition_keys(relation) if isinstance(relation, tree.Window) else relation.on
             own = set(columns_of(relation)) if conditions else set()
-            down, up = walk.partition(conditions, lambda part: _is_about_keys(part, by, own))
+            down, up = walk.partition(conditions, lambda part: _depends_only_on_keys(part, by, own))
             return with_conditions(replace(relation, input=push(inner, down)), up)
         case Parameter(input=inner):
             return _apply(push, replace(relation, input=push(inner, conditions)))
@@ -121,14 +121,14 @@ def _compared(relation: Relation) -> Collection[ColumnId]:
     return ()
 
 
-def _spares_rows(condition: Expression, window: tree.Window) -> bool:
+def _precedes_outputs(condition: Expression, window: tree.Window) -> bool:
     """Whether PostgreSQL may test a condition before it computes the select list above a window.
 
     That holds for a condition on the window's partition keys or on a rank.
     """
     ranks = {column for column, call in window.calls if call.aggregate is None and call.name in RANKS}
     about_ranks = not ranks.isdisjoint(walk.references(condition))
-    return about_ranks or _is_about_keys(condition, _partition_keys(window), set(columns_of(window)))
+    return about_ranks or _depends_only_on_keys(condition, _partition_keys(window), set(columns_of(window)))
 
 
 def _partition_keys(window: tree.Window) -> tuple[Expression, ...]:
@@ -142,9 +142,9 @@ def _partition_keys(window: tree.Window) -> tuple[Expression, ...]:
     return keys
 
 
-def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set[ColumnId]) -> bool:
+def _depends_only_on_keys(condition: Expression, keys: tuple[Expression, ...], own: set[ColumnId]) -> bool:
     """Whether a condition has the same result for all rows with equal `keys`. `own` are the columns of these rows."""
-    stand_ins = {ColumnId(-1 - place): key for place, key in enumerate(keys)}
+    stand_ins = {ColumnId(-1 - position): key for position, key in enumerate(keys)}
 
     def change(node: Any) -> Any:
         own_id = node.column if isinstance(node, tree.ColumnRef) else None
@@ -155,7 +155,7 @@ def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set
 
     over_keys = walk.rewrite(condition, change)
     used = walk.references(over_keys)
-    return bool(used) and used.isdisjoint(own) and not tells_equals_apart(over_keys, stand_ins)
+    return bool(used) and used.isdisjoint(own) and not distinguishes_equals(over_keys, stand_ins)
 
 
 def _parts(condition: Expression | None) -> Conditions:
@@ -178,8 +178,8 @@ def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Condit
 
     Their other operands may still not be leakproof (see `barrier_keys`).
     """
-    telling = _computed_indiscreetly(barrier.input) if conditions else set()
-    return [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
+    leaky = _leaky_columns(barrier.input) if conditions else set()
+    return [part for part in conditions if is_discreet(part) and leaky.isdisjoint(walk.references(part))]
 
 
 def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = push_into) -> tree.AllowedRows:
@@ -195,7 +195,7 @@ def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = 
     return replace(barrier, input=push(barrier.input, comparisons), compared=barrier.compared | compared)
 
 
-def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
+def _leaky_columns(relation: Relation) -> set[tree.ColumnId]:
     """Return the columns whose computation may leak a row, as through an error.
 
     Pushing down a condition on such a column would move that computation to rows that the barrier hides.
@@ -212,7 +212,7 @@ def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
     return found
 
 
-def _through(
+def _split_through_outputs(
     conditions: Conditions, outputs: dict[ColumnId, Expression], own: set[ColumnId]
 ) -> tuple[Conditions, Conditions]:
     """Split conditions on a node's `own` columns into (pushed, kept). Pushed ones have `outputs` substituted."""
@@ -251,31 +251,31 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
             kind = "left"
         elif keeps_right and not join.lateral:
             return _join(push, replace(join, kind="right"), conditions)
-    own = _parts(join.condition)
+    on_conditions = _parts(join.condition)
     if kind in ("inner", "cross"):
         # Row-independent conditions stay above, so that they are evaluated once, before either side is read.
         varying, fixed = walk.partition(
-            own + conditions, lambda part: bool(walk.references(part)) or walk.is_volatile(part)
+            on_conditions + conditions, lambda part: bool(walk.references(part)) or walk.is_volatile(part)
         )
         return with_conditions(_inner(push, join, varying, left_columns, right_columns), fixed)
     to_left, staying = _split(conditions, lambda used: not used & right_columns and bool(used))
     if kind == "full":
         to_left, staying = [], conditions
         to_right: Conditions = []
-        at_join = own
+        at_join = on_conditions
     else:
-        to_right, at_join = _split(own, lambda used: not used & left_columns)
+        to_right, at_join = _split(on_conditions, lambda used: not used & left_columns)
         volatile = [part for part in to_right if walk.is_volatile(part)]
         if volatile:
-            to_right, at_join = [], own
+            to_right, at_join = [], on_conditions
         if kind == "semi" and any(walk.references(part) & right_columns for part in at_join) and not volatile:
             # Push down the comparisons on only the left row, so that the semi join may start with its right side.
-            alone, at_join = walk.partition(
+            left_only, at_join = walk.partition(
                 at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c)
             )
-            to_left += alone
-        to_left += _not_padded(join.left, at_join) if kind == "semi" else ()
-        to_right += _not_padded(join.right, at_join)
+            to_left += left_only
+        to_left += _not_null_conditions(join.left, at_join) if kind == "semi" else ()
+        to_right += _not_null_conditions(join.right, at_join)
     joined = replace(
         join,
         kind=kind,
@@ -303,13 +303,13 @@ def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[Column
     return replace(
         join,
         kind="inner",
-        left=push(join.left, to_left + _not_padded(join.left, here)),
-        right=push(join.right, to_right + _not_padded(join.right, here)),
+        left=push(join.left, to_left + _not_null_conditions(join.left, here)),
+        right=push(join.right, to_right + _not_null_conditions(join.right, here)),
         condition=walk.conjunction(here),
     )
 
 
-def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
+def _not_null_conditions(side: Relation, conditions: Conditions) -> Conditions:
     """Derive IS NOT NULL conditions for the columns that an outer join within `side` may set to NULL.
 
     A column qualifies if `conditions`, which belong to a join above, reject its NULLs. Pushing the result down turns
@@ -336,7 +336,7 @@ def for_sides(operation: tree.SetOperation, conditions: Conditions) -> tuple[Con
     def renamed(names: Iterable[ColumnId]) -> dict[ColumnId, Expression]:
         pairs = zip(operation.columns, names, strict=True)
         types = operation.types or (0,) * len(operation.columns)
-        return {made: tree.ColumnRef(column, oid) for (made, column), oid in zip(pairs, types, strict=True)}
+        return {output: tree.ColumnRef(column, oid) for (output, column), oid in zip(pairs, types, strict=True)}
 
     left = renamed(operation.left_columns)
     right = renamed(operation.right_columns)

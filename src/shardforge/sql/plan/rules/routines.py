@@ -27,10 +27,10 @@ from shardforge.sql.types import oids
 
 def compute_routines_first(relation: Relation, ids: ColumnIds) -> Relation:
     """Apply the rule throughout a relation."""
-    return _rewritten(_folded_early(relation, ids), ids) if is_delicate(relation) else relation
+    return _rewritten(_move_folds_down(relation, ids), ids) if is_delicate(relation) else relation
 
 
-def _folded_early(relation: Relation, ids: ColumnIds) -> Relation:
+def _move_folds_down(relation: Relation, ids: ColumnIds) -> Relation:
     """Move the folds that have side effects down to their windows.
 
     In their original position, a LIMIT could skip some of them, or a spill to disk could evaluate them twice.
@@ -66,25 +66,25 @@ def _with_folds(relation: Relation, folds: dict[ColumnId, tree.Call], ids: Colum
         return relation
     calls: list[tuple[ColumnId, tree.WindowCall]] = []
     computed: dict[ColumnId, Expression] = {column: ColumnRef(column, 0) for column in columns_of(relation.input)}
-    shown = dict(computed)
+    outputs = dict(computed)
     known: list[tuple[tuple[tree.WindowCall, tree.Call], ColumnRef]] = []
     for column, call in relation.calls:
         fold = folds.get(column)
         if fold is None:
             calls.append((column, call))
-            computed[column] = shown[column] = ColumnRef(column, call.type)
+            computed[column] = outputs[column] = ColumnRef(column, call.type)
             continue
-        whole = call, replace(fold, args=fold.args[1:])  # only the fold has the collation
-        value = next((one for other, one in known if same(other, whole) and not walk.is_volatile(call)), None)
+        identity = call, replace(fold, args=fold.args[1:])  # only the fold has the collation
+        value = next((one for other, one in known if same(other, identity) and not walk.is_volatile(call)), None)
         if value is None:
             frame, value = ColumnRef(ids.take(), oids.INTERNAL), ColumnRef(ids.take(), fold.type, fold.typmod)
             calls.append((frame.column, call))
-            known.append((whole, value))
+            known.append((identity, value))
             # Mark it volatile so that no other rule moves it.
             computed[value.column] = replace(fold, args=(frame, *fold.args[1:]), volatile="v")
-        shown[column] = value
+        outputs[column] = value
     folded = tree.Project(replace(relation, calls=tuple(calls)), tuple(computed.items()))
-    return tree.Project(folded, tuple(shown.items()))
+    return tree.Project(folded, tuple(outputs.items()))
 
 
 def _rewritten(relation: Relation, ids: ColumnIds) -> Relation:
@@ -151,13 +151,13 @@ class _Below:
                 return replace(call, args=tuple(map(self.moved, call.args)))
             aggregate = self.call(replace(call.aggregate, filter=call.aggregate.filter or call.filter))
             return replace(call, args=aggregate.args, filter=aggregate.filter, aggregate=aggregate)
-        wanted = None if call.filter is None else self.moved(call.filter)
-        args = tuple(self.moved(arg, wanted) for arg in call.args)
+        row_filter = None if call.filter is None else self.moved(call.filter)
+        args = tuple(self.moved(arg, row_filter) for arg in call.args)
 
         def key(value: Expression) -> Expression:
             if isinstance(value, tree.CollationKey):
                 return replace(value, arg=key(value.arg))
-            return args[call.args.index(value)] if value in call.args else self.moved(value, wanted)
+            return args[call.args.index(value)] if value in call.args else self.moved(value, row_filter)
 
         order_by = tuple(replace(one, expression=key(one.expression)) for one in call.order_by)
-        return replace(call, filter=wanted, args=args, order_by=order_by)
+        return replace(call, filter=row_filter, args=args, order_by=order_by)

@@ -55,7 +55,7 @@ _CHOICES_MAX: Final = 4
 """The maximum nesting depth of parameter-dependent choices. Each level may double the conditions."""
 _CHOOSING_ARMS_MAX: Final = 2
 """The maximum number of arms of one OR that contain a choice. Each doubles the copies of the whole OR."""
-_HIDING: Final = frozenset((tree.Case, tree.Coalesce, tree.BooleanTest))
+_INDEX_BLOCKING_NODES: Final = frozenset((tree.Case, tree.Coalesce, tree.BooleanTest))
 _LEAVES: Final = (tree.ColumnRef, tree.Const, tree.Param)
 
 
@@ -72,7 +72,7 @@ class _Choice(NamedTuple):
 
 def simplify_conditions(relation: Relation, catalog: CatalogSnapshot) -> Relation:
     """Simplify every filter and join condition in a relation."""
-    if not any(map(_may_hide, walk.nodes(relation))):
+    if not any(map(_may_block_index, walk.nodes(relation))):
         return relation
     indexed, changed = _Indexed(relation, catalog), {}
     for node in walk.nodes(relation):
@@ -91,40 +91,40 @@ def simplify_conditions(relation: Relation, catalog: CatalogSnapshot) -> Relatio
     return walk.transformed(relation, change)
 
 
-def _may_hide(node: Any) -> bool:
+def _may_block_index(node: Any) -> bool:
     kind = type(node)
     if kind is tree.Call:
         return node.proc in (_BOOLEQ, _BOOLNE)
-    return kind in _HIDING or (kind is tree.BoolOp and node.op == "not")
+    return kind in _INDEX_BLOCKING_NODES or (kind is tree.BoolOp and node.op == "not")
 
 
 def _simplified(condition: Expression, indexed: _Indexed) -> Expression:
     """Simplify a condition. Returns the same object if nothing changes."""
     parts = walk.conjuncts(condition)
-    made: list[Expression] = []
+    result: list[Expression] = []
     is_changed = False
     for part in parts:
-        simple = list(_optional(_plain(part), (), made))
+        simple = list(_expand_choices(_simplify_static(part), (), result))
         if (len(simple) == 1 and simple[0] is part) or walk.has(part, LazyColumn) or indexed.has_part_of(part):
-            made.append(part)
+            result.append(part)
         else:
-            made += simple
+            result += simple
             is_changed = True
-    return (walk.conjunction(made) or _TRUE) if is_changed else condition
+    return (walk.conjunction(result) or _TRUE) if is_changed else condition
 
 
 # ---------------------------------------------------------------- booleans and constants
 
 
-def _plain(condition: Expression) -> Expression:
+def _simplify_static(condition: Expression) -> Expression:
     """Apply the simplifications that hold for all parameter values. Returns the same object if there are none."""
     yield_point()
     match condition:
         case tree.BoolOp(op="not", args=(arg,)):
             opposite = negated(_without_boolean(arg))
-            return condition if opposite == condition else _plain(opposite)
+            return condition if opposite == condition else _simplify_static(opposite)
         case tree.BoolOp(op=op, args=args):
-            simple = tuple(map(_plain, args))
+            simple = tuple(map(_simplify_static, args))
             # In a nested AND, a NULL operand does not stop evaluation, but false does. Simplification may turn false
             # into NULL, so it is allowed only if the later operands are mere comparisons.
             if not any(map(is_not, args, simple)) or (op == "and" and not all(map(is_discreet, simple[1:]))):
@@ -138,7 +138,7 @@ def _plain(condition: Expression) -> Expression:
         ):
             return _unless_guarding(arg, condition)
     if (inner := _without_boolean(condition)) is not condition:
-        return _plain(inner)
+        return _simplify_static(inner)
     choice = _choice(condition)
     known = None if choice is None else constant_of(choice.test)
     if choice is None or known is None:
@@ -156,19 +156,19 @@ def _branch(condition: Expression) -> Expression:
         left, right = (without_relabel(without_key(side)[0]) for side in (comparison.left, comparison.right))
         if isinstance(left, tree.ColumnRef) and left == right and comparison.left.type == comparison.right.type:
             return tree.NullTest(left, negated=True)
-    return _plain(condition)
+    return _simplify_static(condition)
 
 
 def _without_boolean(condition: Expression) -> Expression:
     """Rewrite `x = true` to `x`, and `x = false` to NOT `x`. On a plain column, an index can use it unchanged."""
-    sides = _with_boolean(condition)
+    sides = _match_boolean_comparison(condition)
     if sides is None or not isinstance(sides[1], tree.Const) or sides[1].value is None:
         return condition
     value = _without_boolean(sides[0])
     return value if sides[1].value is sides[2] else tree.BoolOp("not", (value,))
 
 
-def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] | None:
+def _match_boolean_comparison(condition: Expression) -> tuple[Expression, Expression, bool] | None:
     """Match a computed boolean that is compared with a constant or a parameter.
 
     Returns (computed operand, other operand, whether the operator is `=` rather than `<>`).
@@ -185,7 +185,7 @@ def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
 
     PostgreSQL keeps `whole` intact, so it never reorders those parts.
     """
-    simple = _plain(inner)
+    simple = _simplify_static(inner)
     parts = walk.conjuncts(simple)
     return simple if len(parts) == 1 or all(map(is_discreet, parts)) else whole
 
@@ -203,18 +203,18 @@ def _choice(condition: Expression) -> _Choice | None:
         operands = (condition.left, condition.array)
     else:
         return _own_choice(condition)
-    for place, operand in enumerate(operands):
+    for position, operand in enumerate(operands):
         found = _operand_choice(operand)
         # An index can use a row-independent value as it is. A subquery must not be duplicated.
         if found is not None and walk.references(operand) and not walk.has(condition, tree.Subquery):
-            return found.within(partial(_with_operand, condition, place))
+            return found.within(partial(_with_operand, condition, position))
     return None
 
 
-def _with_operand(condition: tree.Call | tree.ScalarArrayOp, place: int, value: Expression) -> Expression:
+def _with_operand(condition: tree.Call | tree.ScalarArrayOp, position: int, value: Expression) -> Expression:
     if isinstance(condition, tree.Call):
-        return replace(condition, args=(*condition.args[:place], value, *condition.args[place + 1 :]))
-    return replace(condition, array=value) if place else replace(condition, left=value)
+        return replace(condition, args=(*condition.args[:position], value, *condition.args[position + 1 :]))
+    return replace(condition, array=value) if position else replace(condition, left=value)
 
 
 def _operand_choice(value: Expression) -> _Choice | None:
@@ -254,7 +254,7 @@ def _is_given(value: Expression) -> bool:
 
 def _boolean_choice(condition: Expression) -> _Choice | None:
     """Treat `(a = 1) = $1` as a choice. The operand is duplicated, so it must consist only of comparisons."""
-    sides = _with_boolean(condition)
+    sides = _match_boolean_comparison(condition)
     if sides is None or not is_discreet(sides[0]) or walk.has(sides[0], tree.Subquery):
         return None
     value, given, is_equal = sides
@@ -267,28 +267,28 @@ def _boolean_choice(condition: Expression) -> _Choice | None:
 # ---------------------------------------------------------------- optional filters
 
 
-def _optional(
+def _expand_choices(
     condition: Expression, unless: tuple[Expression, ...], before: list[Expression], depth: int = 0
 ) -> Iterator[Expression]:
     """Yield conditions whose conjunction equals `condition` OR any of `unless`.
 
     `before` are the conditions that are evaluated before `condition`.
     """
-    parts, staying = walk.conjuncts(condition), []
+    parts, unchanged = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
         given = list(takewhile(_is_given, arms[:-1]))
         choice = _choice_among(arms[len(given) :]) if depth < _CHOICES_MAX else None
         if choice is None or (not unless and _may_join(part)):
-            staying.append(part)
+            unchanged.append(part)
             continue
         # A scan evaluates the test before any other condition. If the test can fail, repeat the earlier conditions on
         # parameters in front of it, because they may have prevented that error.
-        sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if _may_fail(given, choice) else []
-        yield from _either(unless, staying)
-        before, staying = [*before, *staying], []
+        sparing = [_fails(one) for one in (*before, *unchanged) if _is_given(one)] if _may_fail(given, choice) else []
+        yield from _optional_filter(unless, unchanged)
+        before, unchanged = [*before, *unchanged], []
         yield from _sides(choice, (*unless, *sparing, *given), before, depth + 1)
-    yield from _either(unless, staying)
+    yield from _optional_filter(unless, unchanged)
 
 
 def _may_fail(given: list[Expression], choice: _Choice) -> bool:
@@ -301,18 +301,18 @@ def _choice_among(arms: list[Expression]) -> _Choice | None:
         return _choice(arms[0]) or _boolean_choice(arms[0])
     if len(arms) > _ARMS_MAX or walk.has(tuple(arms), tree.Subquery) or walk.is_volatile(tuple(arms)):
         return None
-    choices = [(place, found) for place, arm in enumerate(arms) if (found := _choice(arm)) is not None]
+    choices = [(position, found) for position, arm in enumerate(arms) if (found := _choice(arm)) is not None]
     if len(choices) > _CHOOSING_ARMS_MAX:
         return None
-    for place, found in choices:
+    for position, found in choices:
         # The test would be evaluated before the arms to its left, which might have short-circuited it.
-        if not (place and _may_fail([], found)):
-            return found.within(partial(_with_arm, arms, place))
+        if not (position and _may_fail([], found)):
+            return found.within(partial(_with_arm, arms, position))
     return None
 
 
-def _with_arm(arms: list[Expression], place: int, arm: Expression) -> Expression:
-    return tree.BoolOp("or", (*arms[:place], _branch(arm), *arms[place + 1 :]))
+def _with_arm(arms: list[Expression], position: int, arm: Expression) -> Expression:
+    return tree.BoolOp("or", (*arms[:position], _branch(arm), *arms[position + 1 :]))
 
 
 def _may_join(condition: Expression) -> bool:
@@ -330,10 +330,10 @@ def _sides(
     then, otherwise = _branch(choice.then), _branch(choice.otherwise)
     match otherwise:
         case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True, row=False) if rejects_null(then, {column}):
-            yield from _either(unless, [otherwise])  # it holds on both sides, so it needs no separate plan
+            yield from _optional_filter(unless, [otherwise])  # it holds on both sides, so it needs no separate plan
             otherwise = _TRUE
-    yield from _optional(then, (*unless, _fails(choice.test)), before, depth)
-    yield from _optional(otherwise, (*unless, choice.test), before, depth)
+    yield from _expand_choices(then, (*unless, _fails(choice.test)), before, depth)
+    yield from _expand_choices(otherwise, (*unless, choice.test), before, depth)
 
 
 def _fails(test: Expression) -> Expression:
@@ -343,7 +343,7 @@ def _fails(test: Expression) -> Expression:
     return tree.BooleanTest(test, "true", negated=True)
 
 
-def _either(unless: tuple[Expression, ...], conditions: list[Expression]) -> Iterator[Expression]:
+def _optional_filter(unless: tuple[Expression, ...], conditions: list[Expression]) -> Iterator[Expression]:
     """Combine the conditions into one optional filter, so that an index can use them together."""
     if not unless:
         yield from conditions
@@ -381,7 +381,7 @@ class _Indexed:
                 for part in walk.conjuncts(stored(table, text, self._catalog)):
                     is_chosen = walk.has(part, tree.Case, tree.Coalesce)
                     is_flag = text not in predicates and part.type == oids.BOOL
-                    if is_flag or is_chosen or _plain(part) is not part:
+                    if is_flag or is_chosen or _simplify_static(part) is not part:
                         found.update(map(_form, (part, *arms_of(part))))
         return found
 

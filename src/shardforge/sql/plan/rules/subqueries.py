@@ -39,7 +39,7 @@ from shardforge.sql.plan.logical import (
     free_columns,
     is_pure,
     is_repeatable,
-    passing_on,
+    pass_through,
     with_inputs,
 )
 
@@ -71,7 +71,7 @@ def extract_from_assignments(update: tree.Update, ids: ColumnIds) -> tree.Update
     early = {attnum: ids.take() for attnum, value in assignments if walk.has(value, LazyColumn) and is_pure(value)}
     if early:
         outputs = tuple((early[attnum], value) for attnum, value in assignments if attnum in early)
-        source = tree.Project(source, (*passing_on(columns_of(source)), *outputs))
+        source = tree.Project(source, (*pass_through(columns_of(source)), *outputs))
         assignments = tuple(
             (attnum, tree.ColumnRef(early[attnum], value.type, value.typmod) if attnum in early else value)
             for attnum, value in assignments
@@ -186,33 +186,33 @@ class _Extraction:
             joined = replace(join, kind="inner", left=left, right=right, condition=walk.conjunction(plain))
             return self._filter(joined, nested)
         before = columns_of(left) + columns_of(right)
-        if any(_is_about_both(part, left, right) for part in nested) and join.kind in ("left", "right"):
+        if any(_references_both(part, left, right) for part in nested) and join.kind in ("left", "right"):
             # Re-evaluate the nullable side for each row of the preserved side.
-            kept, other = (left, right) if join.kind == "left" else (right, left)
-            result = tree.Join("left", kept, self._filter(other, [*plain, *nested]), None, lateral=True)
+            preserved, other = (left, right) if join.kind == "left" else (right, left)
+            result = tree.Join("left", preserved, self._filter(other, [*plain, *nested]), None, lateral=True)
         else:
             for part in nested:
-                if join.kind == "left" and (fewer := self._of_partners(part, left, right)) is not None:
-                    right = fewer
-                elif join.kind == "right" and (fewer := self._of_partners(part, right, left)) is not None:
-                    left = fewer
+                if join.kind == "left" and (reduced := self._semi_join_nullable_side(part, left, right)) is not None:
+                    right = reduced
+                elif join.kind == "right" and (reduced := self._semi_join_nullable_side(part, right, left)) is not None:
+                    left = reduced
                 else:
                     condition, left, right = self._beside(part, left, right)
                     plain.append(condition)
             result = replace(join, left=left, right=right, condition=walk.conjunction(plain))
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in before))
 
-    def _of_partners(self, part: Expression, kept: Relation, other: Relation) -> Relation | None:
+    def _semi_join_nullable_side(self, part: Expression, preserved: Relation, other: Relation) -> Relation | None:
         """Apply a condition on only the nullable side of an outer join as a semi or anti join on that side."""
-        is_its_own = self._joins and is_repeatable(part) and _outer_of(part).isdisjoint(columns_of(kept))
-        return self._semi_join(other, part) if is_its_own else None
+        is_one_sided = self._joins and is_repeatable(part) and _outer_columns(part).isdisjoint(columns_of(preserved))
+        return self._semi_join(other, part) if is_one_sided else None
 
     def _beside(self, part: Expression, left: Relation, right: Relation) -> tuple[Expression, Relation, Relation]:
         """Extract the subqueries of an outer join's condition into the side that they reference.
 
         They must reference one side only. They are made lazy, so that they run only when a pair of rows is tested.
         """
-        used = _outer_of(part)
+        used = _outer_columns(part)
         if not used & set(columns_of(right)):
             condition, left = self.over(part, left, (UNTOLD,))
         elif not used & set(columns_of(left)):
@@ -282,7 +282,7 @@ class _Extraction:
         for identity, ((node, first), *others) in uses.items():
             watches = is_ordered and sees(node, changes)
             lazy = all((first, *(own for _, own in others))) or watches or not _may_run_first(node, effects, is_ordered)
-            reached = walk.conjunction([] if others else _plain(_each(first, change), relation))
+            reached = walk.conjunction([] if others else _cheap_guards(_each(first, change), relation))
             subquery = replace(self._subquery(node), test=_each(node.test, change))
             ref = tree.ColumnRef(self._ids.take(), node.type, node.typmod)
             relation = Apply(relation, ref.column, subquery, lazy, reached)
@@ -303,8 +303,8 @@ class _Extraction:
 
 def _identity(subquery: tree.Subquery) -> Hashable:
     """Return a key that all copies of a subquery share. `SET (a, b) = (SELECT ...)` has one copy per column."""
-    made = [output.column for output in subquery.query.outputs] or sorted(defined(subquery.query))
-    return tuple(made) or id(subquery)
+    output_ids = [output.column for output in subquery.query.outputs] or sorted(defined(subquery.query))
+    return tuple(output_ids) or id(subquery)
 
 
 def _may_run_first(subquery: tree.Subquery, effects: list[Any], is_ordered: bool) -> bool:
@@ -312,8 +312,8 @@ def _may_run_first(subquery: tree.Subquery, effects: list[Any], is_ordered: bool
 
     `is_ordered` means that some of the expressions can observe those effects on the session.
     """
-    own = len(effects_of(subquery))
-    return not own or (own == len(effects) and not is_ordered and not free_columns(subquery))
+    effect_count = len(effects_of(subquery))
+    return not effect_count or (effect_count == len(effects) and not is_ordered and not free_columns(subquery))
 
 
 def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, tied: list[Any], *, shared: bool) -> LazyColumn:
@@ -322,7 +322,7 @@ def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, tied: list[Any], 
     return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
 
 
-def _plain(guards: Guards, relation: Relation) -> list[Expression]:
+def _cheap_guards(guards: Guards, relation: Relation) -> list[Expression]:
     """Return the guards that are cheap and safe to re-evaluate on the rows of a relation."""
     columns = set(columns_of(relation)) if guards else set()
     cheap = (guard for guard in guards if not is_delicate(guard) and not walk.has(guard, tree.Subquery))
@@ -343,12 +343,12 @@ def _all(parts: list[Expression]) -> Expression:
     return condition
 
 
-def _is_about_both(condition: Expression, left: Relation, right: Relation) -> bool:
-    used = _outer_of(condition)
+def _references_both(condition: Expression, left: Relation, right: Relation) -> bool:
+    used = _outer_columns(condition)
     return not used.isdisjoint(columns_of(left)) and not used.isdisjoint(columns_of(right))
 
 
-def _outer_of(value: Any) -> frozenset[ColumnId]:
+def _outer_columns(value: Any) -> frozenset[ColumnId]:
     """Return the outer columns that the subqueries under `value` reference, including in their tests."""
     found: set[ColumnId] = set()
     for node in walk.nodes(value):

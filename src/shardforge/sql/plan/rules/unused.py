@@ -30,7 +30,7 @@ from shardforge.sql.plan.logical import (
     with_conditions,
     with_query,
 )
-from shardforge.sql.plan.uniqueness import has_one_partner
+from shardforge.sql.plan.uniqueness import has_at_most_one_match
 
 type Needed = AbstractSet[ColumnId] | None
 """The columns that are used above, or None for all of them."""
@@ -80,15 +80,15 @@ class _Pruner:
             case tree.Window(calls=window_calls) if (kept_windows := _used(window_calls, needed)) != window_calls:
                 if not kept_windows and is_declared_pure((relation.partition_by, relation.order_by)):
                     return self.pruned(relation.input, needed)
-                return self._passing(replace(relation, calls=kept_windows or window_calls), needed)
+                return self._prune_pass_through(replace(relation, calls=kept_windows or window_calls), needed)
             case tree.SetOperation():
                 return self._set_operation(relation, needed)
             case tree.With(ctes=ctes, body=body):
-                whole = tuple(with_query(cte, lambda query: self.pruned(query, None)) for cte in ctes)
-                return replace(relation, ctes=whole, body=self.pruned(body, needed))
-        return self._passing(relation, needed)
+                pruned_ctes = tuple(with_query(cte, lambda query: self.pruned(query, None)) for cte in ctes)
+                return replace(relation, ctes=pruned_ctes, body=self.pruned(body, needed))
+        return self._prune_pass_through(relation, needed)
 
-    def _passing(self, relation: Relation, needed: Needed) -> Relation:
+    def _prune_pass_through(self, relation: Relation, needed: Needed) -> Relation:
         """Prune below a node that passes its input's columns through."""
         match relation:
             case tree.Filter(condition=used) | tree.Sort(keys=used):
@@ -133,15 +133,15 @@ class _Pruner:
         if needed is not None and operation.all and operation.op.lower() == "union":
             kept = [column in needed for column in operation.columns]
 
-            def some[T](items: tuple[T, ...]) -> tuple[T, ...]:
+            def only_needed[T](items: tuple[T, ...]) -> tuple[T, ...]:
                 return tuple(item for item, keep in zip(items, kept, strict=False) if keep)
 
             operation = replace(
                 operation,
-                columns=some(operation.columns),
-                left_columns=some(operation.left_columns),
-                right_columns=some(operation.right_columns),
-                types=some(operation.types),
+                columns=only_needed(operation.columns),
+                left_columns=only_needed(operation.left_columns),
+                right_columns=only_needed(operation.right_columns),
+                types=only_needed(operation.types),
             )
         left = self.pruned(operation.left, set(operation.left_columns))
         return replace(operation, left=left, right=self.pruned(operation.right, set(operation.right_columns)))
@@ -159,22 +159,22 @@ def _used[T](outputs: tuple[tuple[ColumnId, T], ...], needed: Needed) -> tuple[t
 
 def _adds_nothing(join: tree.Join, needed: AbstractSet[ColumnId]) -> bool:
     """Whether a left join returns each left row exactly once, and adds no needed column."""
-    own = set(columns_of(join.right))
-    if not own.isdisjoint(needed) or not is_repeatable((join.right, join.condition)):
+    right_columns = set(columns_of(join.right))
+    if not right_columns.isdisjoint(needed) or not is_repeatable((join.right, join.condition)):
         return False
-    return has_one_partner(join.right, join.condition)
+    return has_at_most_one_match(join.right, join.condition)
 
 
 def _as_anti_join(join: tree.Join, condition: Expression, needed: AbstractSet[ColumnId]) -> Relation | None:
     """Convert a left join to an anti join if the condition keeps only unmatched rows. Otherwise return None."""
-    own, rest, asks_for_none = set(columns_of(join.right)), [], False
+    right_columns, rest, asks_for_none = set(columns_of(join.right)), [], False
     for part in walk.conjuncts(condition):
         match part:
-            case tree.NullTest(arg=tree.ColumnRef(column=column), negated=False, row=False) if column in own:
+            case tree.NullTest(arg=tree.ColumnRef(column=column), negated=False, row=False) if column in right_columns:
                 asks_for_none = asks_for_none or (join.condition is not None and rejects_null(join.condition, {column}))
             case _:
                 rest.append(part)
-    if not asks_for_none or not own.isdisjoint(needed | walk.references(rest)):
+    if not asks_for_none or not right_columns.isdisjoint(needed | walk.references(rest)):
         return None
-    is_free = is_repeatable((join.right, join.condition, condition))
-    return with_conditions(replace(join, kind="anti"), rest) if is_free else None
+    may_convert = is_repeatable((join.right, join.condition, condition))
+    return with_conditions(replace(join, kind="anti"), rest) if may_convert else None

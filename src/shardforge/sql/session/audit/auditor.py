@@ -28,7 +28,7 @@ from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.audit.entries import Entry, class_of, entries_of_plan, is_never_refused
+from shardforge.sql.session.audit.entries import Entry, class_of, entries_of_plan, runs_without_log
 from shardforge.sql.session.audit.marks import check_marks_stay
 from shardforge.sql.session.audit.objects import Changed, Named, changed_by, named, subjects_of
 from shardforge.sql.session.audit.row_counts import count_rows
@@ -121,7 +121,7 @@ class Auditor:
 
     # ---- statements ------------------------------------------------------------------------------
 
-    def lets_pass(self, prepared: Prepared) -> bool:
+    def may_skip(self, prepared: Prepared) -> bool:
         """Whether a statement needs no log line, so that it can skip `run`.
 
         Routines that it calls are still audited.
@@ -200,7 +200,7 @@ class Auditor:
             outcome = await proceed()
         except DatabaseError as error:
             if error.sqlstate == "42501" and session.settings.audit is not None:
-                self._log_refusal(statement, self._entries_of(prepared.kind, prepared.needs), error)
+                self._log_denial(statement, self._entries_of(prepared.kind, prepared.needs), error)
             raise
         if policy.log_rows and statement.lines:
             count_rows(outcome, partial(self._write_rows, policy, statement.lines))
@@ -216,8 +216,8 @@ class Auditor:
         if audit_class == "FUNCTION":
             await self._log(statement, [entry])
             return await proceed()
-        may_refuse, had_effects = not is_never_refused(prepared.node), self._session.has_lasting_effects
-        if may_refuse:  # rollback cannot undo every command, so first check that the log is writable
+        may_fail, had_effects = not runs_without_log(prepared.node), self._session.has_lasting_effects
+        if may_fail:  # rollback cannot undo every command, so first check that the log is writable
             await self._audit_log.admit()
             await self._audit_log.confirm()
         fields = self._fields(statement)  # captured first, as the command may change the role or policy
@@ -231,7 +231,7 @@ class Auditor:
         subjects = subjects_of(entry.command, statement.changed) if audit_class == "DDL" else []
         self._write(policy, [entry._replace(object=one) for one in subjects] or [entry], fields)
         has_committed = "AlterSystemStmt" in prepared.node or (self._session.has_lasting_effects and not had_effects)
-        if may_refuse and not has_committed:
+        if may_fail and not has_committed:
             await undone_by(self._audit_log.confirm(), outcome.discard)
         else:  # an error would wrongly suggest to the client that the command had no effect
             with suppress(DatabaseError, asyncio.CancelledError):
@@ -294,7 +294,7 @@ class Auditor:
             statement.lines = statement.lines or lines
             statement.logged.update(new)  # not earlier, or a routine could catch a log error and retry unlogged
 
-    def _log_refusal(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
+    def _log_denial(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
         if new := [entry for entry in entries if entry not in statement.logged]:
             self._write(self._policy, new, self._fields(statement) | {"sqlstate": error.sqlstate})
             statement.logged.update(new)
@@ -313,14 +313,14 @@ class Auditor:
         }
         if policy.log_statement:
             self._note_secret(statement.text)  # the statement itself may have turned log_parameter on
-            values = [self._shown(*one) for one in each(statement.parameters)] if policy.log_parameter else []
+            values = [self._parameter_text(*one) for one in each(statement.parameters)] if policy.log_parameter else []
             shows = policy.log_parameter and not self._has_secret
             fields["statement"] = shown_text(statement.text, with_values=shows, is_command=bool(statement.command))
             if values:
                 fields["parameters"] = values if shows else ["<redacted>"] * len(values)
         return fields
 
-    def _shown(self, type_oid: int, value: Any) -> str | None:
+    def _parameter_text(self, type_oid: int, value: Any) -> str | None:
         if value is None or self._has_secret:
             return None
         text: str = output_function(type_oid, self._session.settings)(value)

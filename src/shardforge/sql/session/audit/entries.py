@@ -31,7 +31,7 @@ _STATEMENTS: Final = {
 }
 _CLASSES: Final = {f"{name}Stmt": kind for kind, names in _STATEMENTS.items() for name in names.split()}
 """Maps a parse node name to its audit class. Unlisted nodes are DDL."""
-_OWN_SETTINGS: Final = ("pgaudit.", "monitoring.audit_")
+_AUDIT_SETTING_PREFIXES: Final = ("pgaudit.", "monitoring.audit_")
 _CHANGES: Final = {"a": "INSERT", "w": "UPDATE", "d": "DELETE"}
 
 
@@ -56,13 +56,13 @@ def class_of(statement: Node) -> str:
     return "DDL" if "intoClause" in node else _CLASSES.get(name, "DDL")
 
 
-def is_never_refused(statement: Node) -> bool:
+def runs_without_log(statement: Node) -> bool:
     """Whether a command is allowed to run even if its line cannot be written.
 
     Transactions must be able to end, and a superuser must be able to change the audit settings.
     """
     setting = statement.get("VariableSetStmt") or statement.get("AlterSystemStmt", {}).get("setstmt", {})
-    return "TransactionStmt" in statement or setting.get("name", "").lower().startswith(_OWN_SETTINGS)
+    return "TransactionStmt" in statement or setting.get("name", "").lower().startswith(_AUDIT_SETTING_PREFIXES)
 
 
 def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: Sequence[Need]) -> list[Entry]:
@@ -72,21 +72,21 @@ def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: 
         if need.kind in ("r", "s", "c"):
             uses.setdefault(need.oid, []).append(need)
     roles = audit_roles(catalog, policy.role)
-    of_objects: list[Entry] = []
-    of_session: list[Entry] = []
-    for oid, own in uses.items():
+    object_entries: list[Entry] = []
+    session_entries: list[Entry] = []
+    for oid, relation_needs in uses.items():
         relation = catalog.relation_by_id(oid)
         if relation is None or isinstance(relation, IndexRelation):
             continue
-        for command in _commands(kind, own):
+        for command in _commands(kind, relation_needs):
             entry = Entry("SESSION", "READ" if command == "SELECT" else "WRITE", command, named(catalog, relation))
-            if is_marked(relation, own, roles):
-                of_objects.append(entry._replace(audit_type="OBJECT"))
+            if is_marked(relation, relation_needs, roles):
+                object_entries.append(entry._replace(audit_type="OBJECT"))
             if policy.log_catalog or not isinstance(relation, VirtualTable):
-                of_session.append(entry)
-    if not uses or (of_session and not policy.log_relation):
-        of_session = _without_relations(kind, of_session)
-    return of_objects + [entry for entry in of_session if entry.audit_class in policy.classes]
+                session_entries.append(entry)
+    if not uses or (session_entries and not policy.log_relation):
+        session_entries = _without_relations(kind, session_entries)
+    return object_entries + [entry for entry in session_entries if entry.audit_class in policy.classes]
 
 
 def _commands(kind: str, needs: Sequence[Need]) -> list[str]:

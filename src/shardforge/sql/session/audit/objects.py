@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from shardforge.sql.catalog.descriptors import Database, Role, Routine, Schema, Table, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.kinds import KIND_OF, Descriptor
-from shardforge.sql.catalog.privileges import word_of
+from shardforge.sql.catalog.privileges import kind_name
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
@@ -41,7 +41,7 @@ def named(catalog: CatalogSnapshot, found: Descriptor | VirtualTable) -> Named:
         return Named("VIEW" if found.kind == "v" else "TABLE", quote_qualified(found.schema, found.name))
     if isinstance(found, Role | Database | Schema | Extension):
         return Named(KIND_OF[type(found)].upper(), quote_identifier(found.name))
-    return Named(word_of(found).upper(), _qualified(catalog, found.schema_id, found.name))
+    return Named(kind_name(found).upper(), _qualified(catalog, found.schema_id, found.name))
 
 
 def _qualified(catalog: CatalogSnapshot, schema_id: int, name: str) -> str:
@@ -54,19 +54,19 @@ def changed_by(command: str, catalog: CatalogSnapshot, old: Descriptor | None, n
     found, kind = new or old, command.rpartition(" ")[2]
     if found is None:
         return []
-    whole = named(catalog, found)
+    object_name = named(catalog, found)
     if isinstance(found, Routine):
         types = [declared_name(one.domain or one.type_oid, None, catalog, ()) for one in inputs(found)]
-        whole = Named(whole.type, f"{whole.name}({','.join(types)})")
+        object_name = Named(object_name.type, f"{object_name.name}({','.join(types)})")
     if kind not in _PARTS or not isinstance(found, Table | View):
-        return [Changed((found.id, ""), _verb(old, new), whole)]
+        return [Changed((found.id, ""), _verb(old, new), object_name)]
     before, after = ({part.name: part for part in getattr(one, _PARTS[kind], ())} for one in (old, new))
     changed = []
     for name in before | after:
         if before.get(name) != after.get(name):
-            on_relation = f"{quote_identifier(name)} on {whole.name}"
-            shown = _qualified(catalog, found.schema_id, name) if kind == "INDEX" else on_relation
-            changed.append(Changed((found.id, name), _verb(before.get(name), after.get(name)), Named(kind, shown)))
+            on_relation = f"{quote_identifier(name)} on {object_name.name}"
+            part_name = _qualified(catalog, found.schema_id, name) if kind == "INDEX" else on_relation
+            changed.append(Changed((found.id, name), _verb(before.get(name), after.get(name)), Named(kind, part_name)))
     return changed
 
 
@@ -79,6 +79,6 @@ def subjects_of(command: str, changed: Sequence[Changed]) -> list[Named]:
 
     For example, DROP TABLE also alters the tables that it references, but they are not logged as dropped.
     """
-    alike = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
+    same_verb = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
     last = {one.identity: one.object for one in changed}  # a materialized view is first created as a table
-    return list(dict.fromkeys(last[one.identity] for one in alike or changed))
+    return list(dict.fromkeys(last[one.identity] for one in same_verb or changed))

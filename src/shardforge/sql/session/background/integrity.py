@@ -96,8 +96,8 @@ class IntegrityCheck:
     def _session(self, catalog: CatalogSnapshot) -> Session:
         role = catalog.role_by_id(SUPERUSER)
         assert role is not None, "the first role cannot be dropped"
-        given = defaults_of(self._instance.live) | usable(session_defaults(catalog.database, role))
-        inherited = {name: value for name, value in given.items() if name.lower() in _INHERITED}
+        defaults = defaults_of(self._instance.live) | usable(session_defaults(catalog.database, role))
+        inherited = {name: value for name, value in defaults.items() if name.lower() in _INHERITED}
         settings = Settings({"session_authorization": role.name, **inherited, **_SETTINGS})
         session = Session(self._instance, user=role.name, database=catalog.database.name, settings=settings)
         self._instance.remove(session)  # not counted as a database user, so DROP DATABASE does not wait for it
@@ -110,7 +110,7 @@ class IntegrityCheck:
         store = self._instance.catalog
         session.begin_statement("")
         context = begin_ddl(session)
-        tables = await self._locked(session, oid)
+        tables = await self._lock_involved(session, oid)
         if not tables:
             return []
         defined = store.changed
@@ -125,7 +125,7 @@ class IntegrityCheck:
         await store.catch_up()
         return findings if self._involved(session.database_id, oid) == tables else None
 
-    async def _locked(self, session: Session, oid: int) -> list[Table]:
+    async def _lock_involved(self, session: Session, oid: int) -> list[Table]:
         """Lock the tables involved in a check. It holds no locks while waiting, so it cannot deadlock with DDL."""
         locks, owner = self._instance.catalog.locks, session.lock_owner
         while True:

@@ -33,8 +33,8 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation.orders import is_available, is_current
 
-CHECKS_AT_ONCE: Final = 8
-_FIRST_PAUSE_SECONDS: Final = 0.05
+CONCURRENT_CHECKS_MAX: Final = 8
+_INITIAL_BACKOFF_SECONDS: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 600.0
 
 log = logging.getLogger("shardforge.catalog")
@@ -46,9 +46,9 @@ class LibraryChecks:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._catalog = instance.catalog
-        self._running_limit = asyncio.Semaphore(CHECKS_AT_ONCE)
+        self._running_limit = asyncio.Semaphore(CONCURRENT_CHECKS_MAX)
         self._running: set[TableId] = set()
-        self._unfit: dict[TableId, tuple[object, ...]] = {}
+        self._unmatched: dict[TableId, tuple[object, ...]] = {}
         """The tables whose keys match no ICU library of this process, each with its `_keys_of` at the time of the
         check.
 
@@ -67,12 +67,12 @@ class LibraryChecks:
         catalogs = [self._catalog.current(database.name) for database in self._catalog.databases()]
         for catalog in catalogs:
             for table in each(list(catalog.tables())):
-                self._consider(catalog.database.id, table.id)
+                self._maybe_check(catalog.database.id, table.id)
 
     def _published(self, revision: Revision) -> None:
         for change in revision.changes:
             if change.kind == "relation":
-                self._consider(change.database_id, TableId(change.id))
+                self._maybe_check(change.database_id, TableId(change.id))
 
     def _table(self, database: int, oid: TableId) -> Table | None:
         catalog = self._catalog.snapshot_of(database)
@@ -81,15 +81,15 @@ class LibraryChecks:
     def _is_due(self, table: Table) -> bool:
         """Whether the table needs a check and the result can be stored."""
         may_store = META_SHARD not in self._catalog.coordinator.frozen
-        return may_store and is_unchecked(table) and self._unfit.get(table.id) != _keys_of(table)
+        return may_store and is_unchecked(table) and self._unmatched.get(table.id) != _keys_of(table)
 
-    def _consider(self, database: int, oid: TableId) -> None:
+    def _maybe_check(self, database: int, oid: TableId) -> None:
         """Start a check of the table if it needs one and none is running."""
         table = self._table(database, oid)
         if oid in self._running:
             return
         if table is None:
-            self._unfit.pop(oid, None)
+            self._unmatched.pop(oid, None)
             self._reported.pop(oid, None)
             self._misplaced.discard(oid)
         elif self._is_due(table):
@@ -105,12 +105,12 @@ class LibraryChecks:
         return barrier
 
     async def _check(self, database: int, oid: TableId, barrier: LockOwner) -> None:
-        pause = _FIRST_PAUSE_SECONDS
+        backoff = _INITIAL_BACKOFF_SECONDS
         while not await self._attempt(database, oid, barrier):
-            await self._instance.clock.sleep(pause)
-            pause, barrier = min(2 * pause, _PAUSE_SECONDS_MAX), self._block_statements(oid)
+            await self._instance.clock.sleep(backoff)
+            backoff, barrier = min(2 * backoff, _PAUSE_SECONDS_MAX), self._block_statements(oid)
         self._running.remove(oid)
-        self._consider(database, oid)  # the table may have changed during the check
+        self._maybe_check(database, oid)  # the table may have changed during the check
 
     async def _attempt(self, database: int, oid: TableId, barrier: LockOwner) -> bool:
         """Check a table once, and then unblock its statements. Returns False if the check failed."""
@@ -137,7 +137,7 @@ class LibraryChecks:
             checked = await record_libraries(ddl, table)
         await session.commit()
         if is_unchecked(checked):
-            self._unfit[table.id] = _keys_of(checked)
+            self._unmatched[table.id] = _keys_of(checked)
         elif not all(is_current(order) for index in stored_indexes(checked) for order in index.recorded_orders):
             log.warning('table "%s" depends on a system ICU library until REINDEX', checked.name)
 
@@ -146,14 +146,14 @@ class LibraryChecks:
         if table.id not in self._misplaced and any(is_misplaced(table, index) for index in stored_indexes(table)):
             self._misplaced.add(table.id)
             log.warning('indexes of table "%s" distinguish spellings of its shard key until REINDEX', table.name)
-        lacking = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
+        unusable = [f'index "{index.name}"' for index in stored_indexes(table) if not index.is_usable]
         if table.partitioning and not all(is_available(part.recorded_order) for part in table.partitioning.columns):
-            lacking.append("the bounds of its partitions")
-        if lacking != self._reported.get(table.id, []):
-            self._reported[table.id] = lacking
-            if lacking:
+            unusable.append("the bounds of its partitions")
+        if unusable != self._reported.get(table.id, []):
+            self._reported[table.id] = unusable
+            if unusable:
                 message = 'table "%s" cannot be written on this node, which lacks the ICU library used by %s'
-                log.warning(message, table.name, " and ".join(lacking))
+                log.warning(message, table.name, " and ".join(unusable))
 
 
 def _keys_of(table: Table) -> tuple[object, ...]:

@@ -60,7 +60,7 @@ _FIRST_TIMEOUT_MS: Final = 200
 _TIMEOUT_MS_MAX: Final = 600_000
 _BLOCKING_TIMEOUT_MS_MAX: Final = 1_000
 """Maximum timeout for work that needs an exclusive lock, because statements queue behind the lock request."""
-_LASTING: Final = ("0A", "22", "23", "2B", "2F", "38", "39", "42", "54", "P0")
+_PERSISTENT_CLASSES: Final = ("0A", "22", "23", "2B", "2F", "38", "39", "42", "54", "P0")
 """SQLSTATE classes of errors caused by rows or definitions. They persist until a user changes the data or schema."""
 _NAMED_MAX: Final = 10
 
@@ -99,7 +99,7 @@ class _Steps:
         async def give_way() -> T:
             while True:
                 await self._clock.sleep(self._seconds)
-                if locks.holds_up_writers(session.lock_owner):
+                if locks.delays_writers(session.lock_owner):
                     raise DatabaseError("the rebuild was aborted because it blocked a statement", "55P03")
 
         async def limit_calls() -> T:
@@ -191,13 +191,13 @@ class Rebuilds:
             self._due.clear()
             while not (self._store.coordinator.cluster_version >= NEWEST and may_change_catalog(self._instance)):
                 await self._instance.clock.sleep(POLL_SECONDS)
-            waiting = self._waiting()
+            pending = self._waiting()
             self._failures = {
-                work.name: self._failures[work.name] for _, work in waiting if work.name in self._failures
+                work.name: self._failures[work.name] for _, work in pending if work.name in self._failures
             }
-            if not waiting:
+            if not pending:
                 return
-            due = [(catalog, work) for catalog, work in waiting if self._is_due(work)]
+            due = [(catalog, work) for catalog, work in pending if self._is_due(work)]
             for catalog, work in due:
                 await self._attempt(catalog, work)
             if due:
@@ -225,14 +225,14 @@ class Rebuilds:
                 self._tables.discard((database, oid))
                 if catalog is not None and _calls_routines(catalog.table_by_id(oid)):
                     self._callers.add((database, oid))
-        busy = {catalog.database.id for catalog, work in found if not self._has_lasting_failure(work)}
-        for behind in self._store.databases():
-            if behind.revision < NEWEST and behind.id not in busy:
-                work = _Work(f'database "{behind.name}"', partial(_step, partial(_raise_revision, behind)))
-                found.append((self._store.current(behind.name), work))
+        busy = {catalog.database.id for catalog, work in found if not self._has_persistent_failure(work)}
+        for descriptor in self._store.databases():
+            if descriptor.revision < NEWEST and descriptor.id not in busy:
+                work = _Work(f'database "{descriptor.name}"', partial(_step, partial(_raise_revision, descriptor)))
+                found.append((self._store.current(descriptor.name), work))
         return found
 
-    def _has_lasting_failure(self, work: _Work) -> bool:
+    def _has_persistent_failure(self, work: _Work) -> bool:
         return work.name in self._failures and self._failures[work.name].is_lasting
 
     def _is_due(self, work: _Work) -> bool:
@@ -245,7 +245,7 @@ class Rebuilds:
         try:
             await work.run(_Steps(self._instance, catalog, timeout_ms))
         except DatabaseError as error:
-            now, failure.is_lasting = self._now(), error.sqlstate.startswith(_LASTING)
+            now, failure.is_lasting = self._now(), error.sqlstate.startswith(_PERSISTENT_CLASSES)
             if failure.is_lasting:
                 failure.retry_at = now + max(RETRY_SECONDS, 10 * (now - began))
             else:  # statements may have queued behind the lock request, so let them run for ten times the timeout

@@ -88,8 +88,8 @@ def _activity(session: Process, user: str, txn: int | None, characters_max: int 
     )
 
 
-async def _doing(instance: Instance, asker: int) -> Doing:
-    limit = None if asker in instance.sessions else QUERY_CHARACTERS_MAX
+async def _doing(instance: Instance, requester_pid: int) -> Doing:
+    limit = None if requester_pid in instance.sessions else QUERY_CHARACTERS_MAX
     sessions: list[tuple[Activity, int | None]] = []
     for pid, one in each(list(instance.node_sessions().items())):
         txn = instance.transaction_of(pid)
@@ -113,8 +113,8 @@ async def _details(instance: Instance, _: None) -> dict[int, Details]:
     found = {}
     for pid, one in each(list(instance.node_sessions().items())):
         transaction, cipher = one.open_transaction, one.origin.cipher
-        holds = one.state == "active" or (transaction is not None and bool(transaction.snapshot))
-        found[pid] = Details(_number(one) if holds else None, None if cipher is None else cipher[2])
+        holds_snapshot = one.state == "active" or (transaction is not None and bool(transaction.snapshot))
+        found[pid] = Details(_number(one) if holds_snapshot else None, None if cipher is None else cipher[2])
     return found
 
 

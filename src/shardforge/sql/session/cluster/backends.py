@@ -31,12 +31,12 @@ class Backends:
 
     async def identify(self, process_id: int) -> tuple[str, int] | None:
         """Return a session's user and the start time of its last statement, or None if there is no such session."""
-        found = await _IDENTITY.ask_home(self._instance, process_id, process_id)
+        found = await _IDENTITY.ask_session_owner(self._instance, process_id, process_id)
         return found[0] if found else None
 
     async def interrupt(self, process_id: int, identity: tuple[str, int], *, terminate: bool) -> bool:
         """Cancel the statement that `identify` saw, or terminate its session. Returns False if the session is gone."""
-        return bool(await _INTERRUPT.ask_home(self._instance, process_id, (process_id, *identity, terminate)))
+        return bool(await _INTERRUPT.ask_session_owner(self._instance, process_id, (process_id, *identity, terminate)))
 
     async def has_ended(self, process_id: int, seconds: float) -> bool:
         """Wait up to `seconds` for a session to end, and return whether it did."""
@@ -45,7 +45,7 @@ class Backends:
         while await self.identify(process_id) is not None:
             if (left := end - loop.time()) <= 0:
                 return False
-            if not await _END.ask_home(self._instance, process_id, (process_id, min(left, ENDING_SECONDS))):
+            if not await _END.ask_session_owner(self._instance, process_id, (process_id, min(left, ENDING_SECONDS))):
                 await unpatched.sleep(min(left, AGAIN_SECONDS))
         return True
 
@@ -57,8 +57,8 @@ class Backends:
     async def statements_of(self, txns: list[TxnId]) -> list[tuple[int, int, str]]:
         """Return (transaction, process id, statement) for each of these transactions that is still open."""
         homes = dict.fromkeys(map(incarnation_of, txns))
-        answers = await asyncio.gather(*(_STATEMENTS.ask_one(self._instance, home, list(txns)) for home in homes))
-        return [one for found in answers for one in found or ()]
+        responses = await asyncio.gather(*(_STATEMENTS.ask_one(self._instance, home, list(txns)) for home in homes))
+        return [one for found in responses for one in found or ()]
 
     async def blocking(self, process_id: int) -> list[int]:
         """Return the sessions that block this one: those that hold a lock that it wants, or are queued ahead of it.
@@ -66,11 +66,11 @@ class Backends:
         Any deadlock is resolved first, so that callers never observe one, just as on a single node.
         """
         instance = self._instance
-        txn = await _WAITER.ask_home(instance, process_id, process_id)
+        txn = await _WAITER.ask_session_owner(instance, process_id, process_id)
         blockers = [one for found in await _BLOCKERS.ask_all(instance, txn) for one in found] if txn else []
         if not txn or not blockers:
             return []
-        if await _SEARCH.ask_home(instance, process_id, txn):
+        if await _SEARCH.ask_session_owner(instance, process_id, txn):
             return await self.blocking(process_id)
         owners = {txn: pid for found in await _OWNERS.ask_all(instance, blockers) for txn, pid in found.items()}
         return sorted({-one if one < 0 else owners.get(one, 0) for one in blockers})  # 0 means that the session is gone
@@ -91,15 +91,15 @@ class Backends:
         """Return the usage of the fullest notification inbox, from 0 to 1."""
         return max(await _USAGE.ask_all(self._instance, None))
 
-    async def using(self, database: str, but: int, seconds: float) -> int:
-        """Return how many sessions other than `but` still use a database after waiting up to `seconds`."""
+    async def using(self, database: str, except_pid: int, seconds: float) -> int:
+        """Return how many sessions other than `except_pid` still use a database after waiting up to `seconds`."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         while True:
-            patience = min(end - loop.time(), ENDING_SECONDS)
-            left = sum(await _OF_DATABASE.ask_living(self._instance, (database, but, patience)))
-            if not left or loop.time() >= end:
-                return left
+            timeout = min(end - loop.time(), ENDING_SECONDS)
+            remaining = sum(await _OF_DATABASE.ask_all_live(self._instance, (database, except_pid, timeout)))
+            if not remaining or loop.time() >= end:
+                return remaining
 
 
 async def _identity(instance: Instance, process_id: int) -> list[tuple[str, int]]:
@@ -107,8 +107,8 @@ async def _identity(instance: Instance, process_id: int) -> list[tuple[str, int]
     return [] if session is None else [(instance.user_of(session), session.statement_us)]
 
 
-async def _interrupt(instance: Instance, order: tuple[int, str, int, bool]) -> bool:
-    process_id, user, statement_us, terminate = order
+async def _interrupt(instance: Instance, request: tuple[int, str, int, bool]) -> bool:
+    process_id, user, statement_us, terminate = request
     session = instance.node_sessions().get(process_id)
     if session is None or instance.user_of(session) != user:
         return False
@@ -139,7 +139,7 @@ def waiting_transaction(instance: Instance, process_id: int) -> int:
     txn, search = instance.transaction_of(process_id), instance.deadlocks
     if txn is None:
         return 0
-    return txn if instance.advisory.waits.of(txn) or (search is not None and search.places_of(txn)) else 0
+    return txn if instance.advisory.waits.of(txn) or (search is not None and search.waiting_processes(txn)) else 0
 
 
 async def _blockers(instance: Instance, txn: int) -> list[int]:
@@ -159,11 +159,11 @@ async def _usage(instance: Instance, _: None) -> float:
     return instance.channels.usage()
 
 
-async def _of_role(instance: Instance, user: str) -> int:
+async def _count_role_sessions(instance: Instance, user: str) -> int:
     return sum(instance.user_of(session) == user for session in instance.sessions.values())
 
 
-async def _of_database(instance: Instance, question: tuple[str, int, float]) -> int:
+async def _count_database_sessions(instance: Instance, question: tuple[str, int, float]) -> int:
     database, but, seconds = question
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
@@ -185,8 +185,8 @@ _BLOCKERS: Final = Question("blockers", int, list[int], _blockers)
 _SEARCH: Final = Question("search", int, bool, _search)
 _OWNERS: Final = Question("owners", list[int], dict[int, int], _owners)
 _USAGE: Final = Question("usage", NOTHING, float, _usage)
-_OF_ROLE: Final = Question("of_role", str, int, _of_role)
-_OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _of_database)
+_OF_ROLE: Final = Question("of_role", str, int, _count_role_sessions)
+_OF_DATABASE: Final = Question("of_database", tuple[str, int, float], int, _count_database_sessions)
 _END: Final = Question("end", tuple[int, float], bool, _await_end)
 _STATEMENTS: Final = Question("queries", list[int], list[tuple[int, int, str]], _statements)
 QUESTIONS: Final = (

@@ -94,8 +94,8 @@ def _advisory(instance: Instance) -> Iterator[AdvisoryLock]:
 async def _locks(instance: Instance, held_max: int) -> Locks:
     return Locks(
         list(_tables(instance)),
-        list(_most_wanted(_rows(instance), held_max)),
-        list(_most_wanted(_advisory(instance), held_max)),
+        list(_capped_holders(_rows(instance), held_max)),
+        list(_capped_holders(_advisory(instance), held_max)),
         sum(map(len, _row_tables(instance))),
         instance.transaction_owners(),
     )
@@ -118,7 +118,7 @@ def document(instance: Instance) -> dict[str, Any]:
         }
         for pid, table, mode, granted in view.tables()
     ]
-    rows = [_row(lock, names) for lock in _most_wanted(view.rows(*snapshots), LISTED_MAX)]
+    rows = [_row(lock, names) for lock in _capped_holders(view.rows(*snapshots), LISTED_MAX)]
     return {
         "row_locks": view.row_count(),
         "rows": sorted(rows, key=itemgetter("granted")),
@@ -126,7 +126,7 @@ def document(instance: Instance) -> dict[str, Any]:
     }
 
 
-def _most_wanted[L: tuple[Any, ...]](locks: Iterable[L], held_max: int) -> Iterator[L]:
+def _capped_holders[L: tuple[Any, ...]](locks: Iterable[L], held_max: int) -> Iterator[L]:
     """Yield every waiter and the first `held_max` holders."""
     held = 0
     for lock in locks:

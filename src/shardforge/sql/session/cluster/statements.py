@@ -29,7 +29,7 @@ class Statements:
         """Return the totals. Text and query id are hidden for roles whose activity the reader may not see."""
         found = await _COUNTED.ask_all(self._instance, None)
         sums = summed(each([one for process in found for one in process.statements]))
-        shown = [one if may_watch(one.identity.user) else _hidden(one) for one in each(sums)]
+        shown = [one if may_watch(one.identity.user) else _redacted(one) for one in each(sums)]
         return StatementStats(shown, sum(one.evictions for one in found), max(one.reset_us for one in found))
 
     async def misses(self) -> dict[Identity, Counter[str]]:
@@ -50,8 +50,8 @@ class Statements:
 
     async def example(self, which: Identity) -> Example | None:
         """Return an example execution of a planned statement, if any responding process has recorded one."""
-        own = await _example(self._instance, which)
-        found = own or [one for others in await _EXAMPLE.ask_others(self._instance, which) for one in others]
+        local = await _example(self._instance, which)
+        found = local or [one for others in await _EXAMPLE.ask_others(self._instance, which) for one in others]
         return found[0] if found else None
 
     async def reset(self, which: Identity) -> None:
@@ -72,13 +72,13 @@ def _mark(tallies: list[Tally], minute: int) -> None:
         tally.mark(minute)
 
 
-def _hidden(one: StatementMetrics) -> StatementMetrics:
+def _redacted(one: StatementMetrics) -> StatementMetrics:
     return one._replace(identity=one.identity._replace(query_id=0), text="<insufficient privilege>", search_path="")
 
 
 def _tallies(instance: Instance) -> Iterator[tuple[Identity, Tally]]:
     """Yield the process's tallies, each with its role's current name, which is empty for a dropped role."""
-    names = {str(role.id): role.name for role in instance.catalog.of_roles().roles()}
+    names = {str(role.id): role.name for role in instance.catalog.role_snapshot().roles()}
     for tally in each(list(instance.telemetry.statements.tallies.values())):
         yield tally.identity._replace(user=names.get(tally.user, "")), tally
 
@@ -107,8 +107,8 @@ async def _example(instance: Instance, which: Identity) -> list[Example]:
 async def _reset(instance: Instance, which: Identity) -> bool:
     table = instance.telemetry.statements
     for identity, tally in _tallies(instance):
-        agrees = all(not wanted or wanted == part for wanted, part in zip(which, identity, strict=True))
-        if agrees and not tally.dropped:
+        matches = all(not wanted or wanted == part for wanted, part in zip(which, identity, strict=True))
+        if matches and not tally.dropped:
             table.drop([tally])
     if not any(which):
         table.evictions, table.reset_us = 0, instance.clock.wall_us()

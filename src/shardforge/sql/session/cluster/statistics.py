@@ -22,7 +22,7 @@ from shardforge.telemetry.counters import NO_LOG, LogTotals
 from shardforge.telemetry.usage import Counts, DatabaseCounts
 
 _LOG_VIEW: Final = "wal"
-_PARTS_MAX: Final = 4
+_PARTIAL_FETCHES_MAX: Final = 4
 
 type _Values = tuple[int, int, int, int, int]
 type Others = Callable[[], Iterable[int] | None]
@@ -63,26 +63,26 @@ def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
 class _Fetched[V]:
     """A per-statement cache of counters by relation, which fetches only the relations that the statement needs.
 
-    After `_PARTS_MAX` cache misses it fetches the counters of all relations, so that the statement does not wait for
-    other processes on every row.
+    After `_PARTIAL_FETCHES_MAX` cache misses it fetches the counters of all relations, so that the statement does not
+    wait for other processes on every row.
     """
 
     def __init__(self) -> None:
-        self._parts_left = _PARTS_MAX
+        self._partial_fetches_left = _PARTIAL_FETCHES_MAX
         self._values: dict[int, V | None] = {}
         self._has_all = False
 
     def get(self, number: int, others: Others, fetch: Callable[[list[int] | None], Mapping[int, V]]) -> V | None:
         """Return the value for an id, or None if there is none. `fetch` takes the ids to fetch, or None for all."""
         if not self._has_all and number not in self._values:
-            wanted = others() if self._parts_left else None
-            if wanted is None:
+            prefetch = others() if self._partial_fetches_left else None
+            if prefetch is None:
                 self._values, self._has_all = {**fetch(None), **self._values}, True
             else:
-                missing = [one for one in each([number, *wanted]) if one not in self._values]
+                missing = [one for one in each([number, *prefetch]) if one not in self._values]
                 found = fetch(missing)
                 self._values.update((one, found.get(one)) for one in each(missing))
-                self._parts_left -= 1
+                self._partial_fetches_left -= 1
         return self._values.get(number)
 
 
@@ -104,12 +104,12 @@ class CounterSnapshot:
 
     def _fetch_relations(self, oids: list[int] | None) -> dict[int, list[_Values]]:
         if oids is None:
-            answers = [one.relations for one in self._counters]
+            responses = [one.relations for one in self._counters]
         else:
-            answers = wait_here(_OF_RELATIONS.ask_all(self._instance, oids))
+            responses = wait_here(_OF_RELATIONS.ask_all(self._instance, oids))
         found: dict[int, list[_Values]] = {}
-        for answer in answers:
-            for oid, values in each(answer.items()):
+        for response in responses:
+            for oid, values in each(response.items()):
                 found.setdefault(oid, []).append(values)
         return found
 
@@ -214,7 +214,7 @@ async def _counters(instance: Instance, _: None) -> Counters:
     )
 
 
-async def _of_relations(instance: Instance, oids: list[int]) -> dict[int, _Values]:
+async def _relation_counters(instance: Instance, oids: list[int]) -> dict[int, _Values]:
     known = instance.usage.counts
     return {oid: known[oid].values() for oid in each(oids) if oid in known}
 
@@ -267,7 +267,7 @@ async def _spill_files(instance: Instance, _: None) -> list[ListedFile]:
 
 
 _COUNTERS: Final = Question("counters", NOTHING, Counters, _counters)
-_OF_RELATIONS: Final = Question("relation_counters", list[int], dict[int, _Values], _of_relations)
+_OF_RELATIONS: Final = Question("relation_counters", list[int], dict[int, _Values], _relation_counters)
 _TOTALS: Final = Question("totals", NOTHING, Totals, _totals)
 _RESET: Final = Question("reset_counters", Reset, bool, _reset)
 _LOG_FILES: Final = Question("log_files", NOTHING, list[ListedFile], _log_files)

@@ -7,7 +7,7 @@ notifications.
 
 A process closes its `WriteGate`, which blocks client writes, when it reads a role that does not accept writes, and
 while it cannot determine the role. It accepts no clients while it may be missing the stored login and audit rules
-(`lacks_rules`).
+(`may_miss_rules`).
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from shardforge.txn.membership import Membership
 _ROW: Final = SETTINGS_KEY
 _ALTERED: Final = Method("settings.altered", NOTHING, NOTHING)
 _ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING)
-_AGAIN_SECONDS: Final = 0.5
-_AGAIN_SECONDS_MAX: Final = 8.0
+_RETRY_SECONDS: Final = 0.5
+_RETRY_SECONDS_MAX: Final = 8.0
 _HINTS: Final = {
     ClusterRole.STANDBY: "This cluster is a standby. Write to its primary.",
     ClusterRole.DEMOTED: "This cluster was demoted. Write to the new primary.",
@@ -60,7 +60,7 @@ async def read_settings(instance: Instance) -> None:
         _do_without(instance, error)
 
 
-def lacks_rules(instance: Instance) -> bool:
+def may_miss_rules(instance: Instance) -> bool:
     """Whether there may be stored login or audit rules that this process could not read and must not ignore."""
     return not instance.has_settings and instance.config.cluster.alter_system
 
@@ -88,7 +88,7 @@ def _do_without(instance: Instance, error: StorageError) -> None:
         coordinator.write_gate.shut(hint.rstrip())
     if instance.rereading is not None:
         instance.rereading.cancel()
-    backoff = _AGAIN_SECONDS, _AGAIN_SECONDS_MAX
+    backoff = _RETRY_SECONDS, _RETRY_SECONDS_MAX
     job = Job("damaged settings", Lifetime.INCARNATION, partial(_read_repaired, instance), None, backoff=backoff)
     instance.rereading = instance.start(job)
 
@@ -115,7 +115,7 @@ async def _read(instance: Instance) -> None:
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
     """Keep this process's copy up to date until its membership ends."""
     known = set(membership.roster)
-    job = Job("settings", Lifetime.INCARNATION, partial(read_settings, instance), None, backoff=(_AGAIN_SECONDS, 1.0))
+    job = Job("settings", Lifetime.INCARNATION, partial(read_settings, instance), None, backoff=(_RETRY_SECONDS, 1.0))
 
     def on_roster() -> None:
         nonlocal known
@@ -138,7 +138,7 @@ async def change_settings(instance: Instance, change: Callable[[dict[str, str]],
 
 async def write_settings(transaction: Transaction, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
     """Apply `change` to the settings in this transaction. Call `announce_settings` after the commit."""
-    stored = await _locked(transaction)
+    stored = await _lock_settings_row(transaction)
     transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, settings=change(stored.settings))))
 
 
@@ -154,7 +154,7 @@ def settings_in(row: bytes | None) -> dict[str, str]:
     return {} if row is None else unpack(row, _Stored).settings
 
 
-async def _locked(transaction: Transaction) -> _Stored:
+async def _lock_settings_row(transaction: Transaction) -> _Stored:
     _, row = await transaction.claim(_ROW)
     return _Stored() if row is None else unpack(row, _Stored)
 
@@ -174,7 +174,7 @@ async def change_role(
     assert membership is not None, "only a member writes"
 
     async def write(transaction: Transaction) -> None:
-        stored = await _locked(transaction)
+        stored = await _lock_settings_row(transaction)
         role = await choose(transaction, stored.role)
         if role is not stored.role:
             transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, role=role)))

@@ -26,7 +26,7 @@ from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 
-_OF_ONE_SESSION: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, as_of.NAME})
+_SESSION_ONLY: Final = frozenset({*IDENTITY, *TRANSACTION_MODES, COMMIT_KEY, as_of.NAME})
 
 
 async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -46,12 +46,12 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
         _check(session, name, value)
 
     def change(settings: dict[str, str]) -> dict[str, str]:
-        changed = {known: kept for known, kept in settings.items() if name and known != name}
+        changed = {key: old_value for key, old_value in settings.items() if name and key != name}
         changed |= {} if value is None else {name: value}
         security = instance.live.under(changed).security
         protected = instance.catalog.is_protected(instance.user_of(session))
         if security.rules_for(protected=protected) != instance.config.security.rules_for(protected=protected):
-            _check_way_back(session, security)
+            _check_no_lockout(session, security)
         return changed
 
     failures: list[DatabaseError] = []
@@ -78,7 +78,7 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
                 altered(config, name, value)
         except ConfigError as error:
             raise QueryError(error.message.removeprefix("ALTER SYSTEM: "), "22023") from None
-    elif name in _OF_ONE_SESSION or name in CONSTANTS or _is_only_shown(name):
+    elif name in _SESSION_ONLY or name in CONSTANTS or _is_read_only(name):
         raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
     elif name in PARAMETERS or "." not in name:
         normalized(name, session.settings.show(name) if value is None else value)
@@ -86,11 +86,11 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
         check_custom_name(name, cluster_wide=True)
 
 
-def _is_only_shown(name: str) -> bool:
+def _is_read_only(name: str) -> bool:
     return "." not in name and name in PARAMETERS and PARAMETERS[name].read_only
 
 
-def _check_way_back(session: SessionState, security: SecurityConfig) -> None:
+def _check_no_lockout(session: SessionState, security: SecurityConfig) -> None:
     """Raise 55000 if these rules would reject the session's own login, and so lock its user out."""
     origin, catalog = session.origin, session.instance.catalog
     user = session.instance.user_of(session)

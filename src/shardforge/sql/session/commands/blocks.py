@@ -24,12 +24,12 @@ _ROLLBACK: Final = "TRANS_STMT_ROLLBACK"
 _SAVEPOINT: Final = "TRANS_STMT_SAVEPOINT"
 _RELEASE: Final = "TRANS_STMT_RELEASE"
 _BEGIN_TAGS: Final = {"TRANS_STMT_BEGIN": "BEGIN", "TRANS_STMT_START": "START TRANSACTION"}
-_OF_SAVEPOINTS: Final = {
+_SAVEPOINT_COMMANDS: Final = {
     _SAVEPOINT: "SAVEPOINT",
     _RELEASE: "RELEASE SAVEPOINT",
     "TRANS_STMT_ROLLBACK_TO": "ROLLBACK TO SAVEPOINT",
 }
-_OF_PREPARED: Final = {
+_PREPARED_COMMANDS: Final = {
     "TRANS_STMT_COMMIT_PREPARED": "COMMIT PREPARED",
     "TRANS_STMT_ROLLBACK_PREPARED": "ROLLBACK PREPARED",
 }
@@ -56,7 +56,7 @@ def run(session: TransactionControl, node: Node, prepared: Prepared, params: Seq
     kind = node["kind"]
     if kind in (_COMMIT, _ROLLBACK):
         return _end(session, node, commit=kind == _COMMIT)
-    return _within(session, node, kind)
+    return _run_non_ending(session, node, kind)
 
 
 def _begin(session: TransactionControl, node: Node) -> Outcome:
@@ -77,13 +77,13 @@ def _set_or_release(session: TransactionControl, node: Node) -> Outcome:
     return Outcome("RELEASE")
 
 
-async def _within(session: TransactionControl, node: Node, kind: str) -> Outcome:
+async def _run_non_ending(session: TransactionControl, node: Node, kind: str) -> Outcome:
     """Run a transaction control statement that does not end the transaction."""
     if kind in _BEGIN_TAGS:
         return _begin(session, node)
-    if kind in _OF_SAVEPOINTS:
+    if kind in _SAVEPOINT_COMMANDS:
         if not session.in_block:
-            raise TransactionError(f"{_OF_SAVEPOINTS[kind]} can only be used in transaction blocks", "25P01")
+            raise TransactionError(f"{_SAVEPOINT_COMMANDS[kind]} can only be used in transaction blocks", "25P01")
         if kind in (_SAVEPOINT, _RELEASE):
             return _set_or_release(session, node)
         session.savepoints.rolls_back = True
@@ -94,7 +94,7 @@ async def _within(session: TransactionControl, node: Node, kind: str) -> Outcome
         return Outcome("ROLLBACK")
     if kind != "TRANS_STMT_PREPARE":
         if session.in_block:
-            raise TransactionError(f"{_OF_PREPARED[kind]} cannot run inside a transaction block", "25001")
+            raise TransactionError(f"{_PREPARED_COMMANDS[kind]} cannot run inside a transaction block", "25001")
         raise QueryError(f'prepared transaction with identifier "{node["gid"]}" does not exist', "42704")
     if not session.in_block:
         session.notice("WARNING", "25P01", "there is no transaction in progress")

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.statements import drop_users_of_index, dropped_indexes
+from shardforge.sql.ddl.drop.statements import drop_index_dependents, dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
@@ -33,7 +33,7 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
         return await _reindex(session, node)
-    if name == "VacuumStmt" and _begins(session) and not session.in_script and not session.routines.running:
+    if name == "VacuumStmt" and _starts_transaction(session) and not session.in_script and not session.routines.running:
         return await _analyze(session, node)
     if name == "IndexStmt" and node.get("concurrent"):
         return await _create_index(session, node)
@@ -60,7 +60,7 @@ async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *
 async def _analyze(session: SessionState, node: Node) -> str:
     if session.instance.catalog.peers.others:
         await session.instance.catalog.catch_up()
-    targets = maintenance.targets(_permitted(session, "VacuumStmt", node), node)
+    targets = maintenance.targets(_authorized_ddl(session, "VacuumStmt", node), node)
     for target in targets:
         await _step(session, partial(maintenance.analyze, node=node, target=target), midway=target is not targets[-1])
     return maintenance.command_tag(node)
@@ -79,8 +79,8 @@ async def _retire(session: SessionState, work: Callable[[Ddl], Awaitable[bool]])
 
 
 async def _create_index(session: SessionState, node: Node) -> str:
-    _check_alone(session, "CREATE INDEX CONCURRENTLY")
-    _permitted(session, "IndexStmt", node)
+    _require_own_transaction(session, "CREATE INDEX CONCURRENTLY")
+    _authorized_ddl(session, "IndexStmt", node)
     declared = await _step(session, lambda ddl: concurrently.declare(ddl, node))
     if declared is not None:
         await _build(session, declared)
@@ -89,7 +89,7 @@ async def _create_index(session: SessionState, node: Node) -> str:
 
 async def _drop_index(session: SessionState, node: Node) -> str | None:
     """Run DROP INDEX CONCURRENTLY. Returns None for indexes of temporary tables, which no other session uses."""
-    _check_alone(session, "DROP INDEX CONCURRENTLY")
+    _require_own_transaction(session, "DROP INDEX CONCURRENTLY")
     if node.get("behavior") == "DROP_CASCADE":
         raise QueryError("DROP INDEX CONCURRENTLY does not support CASCADE", "0A000")
     found = dropped_indexes(Ddl(begin_ddl(session)), node)
@@ -106,18 +106,18 @@ async def _drop_index(session: SessionState, node: Node) -> str | None:
 async def _retire_unused(ddl: Ddl, index: IndexRelation) -> bool:
     """Run one step of the drop. Each step checks for dependent objects, since one may be created between steps."""
     gone = await concurrently.retire(ddl, IndexId(index.table.id, index.id))
-    await drop_users_of_index(ddl, index, cascade=False)
+    await drop_index_dependents(ddl, index, cascade=False)
     return gone
 
 
 async def _reindex(session: SessionState, node: Node) -> str | None:
     """Run REINDEX with one transaction per index. Returns None if it does not need separate transactions."""
-    alone = _begins(session)
-    plan = reindex.plan(_permitted(session, "ReindexStmt", node), node)
+    starts_transaction = _starts_transaction(session)
+    plan = reindex.plan(_authorized_ddl(session, "ReindexStmt", node), node)
     if not plan.apart:
         return None
-    if not alone:
-        raise _not_alone(plan.apart)
+    if not starts_transaction:
+        raise _in_block_error(plan.apart)
     for index in plan.rebuilds:
         await _rebuild(session, index, plan)
     return "REINDEX"
@@ -135,7 +135,7 @@ async def _rebuild(session: SessionState, index: IndexId, plan: reindex.Plan) ->
 
 
 async def _detach(session: SessionState, statement: Node, text: str) -> str:
-    _check_alone(session, "ALTER TABLE ... DETACH CONCURRENTLY")
+    _require_own_transaction(session, "ALTER TABLE ... DETACH CONCURRENTLY")
     with session.transaction().as_of_now():
         tag = await execute_ddl(statement, begin_ddl(session), text)
     await session.runner.commit()
@@ -146,7 +146,7 @@ async def _detach(session: SessionState, statement: Node, text: str) -> str:
     return tag
 
 
-def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
+def _authorized_ddl(session: SessionState, name: str, node: Node) -> Ddl:
     """Check the statement's privileges, and return its initial DDL context. Raises: 42501."""
     ddl = Ddl(begin_ddl(session))
     if ddl.ctx.access is not None:
@@ -154,15 +154,15 @@ def _permitted(session: SessionState, name: str, node: Node) -> Ddl:
     return ddl
 
 
-def _begins(session: SessionState) -> bool:
+def _starts_transaction(session: SessionState) -> bool:
     """Whether the statement is the first in an implicit transaction."""
     return not session.in_block and not session.has_implicit_transaction
 
 
-def _check_alone(session: SessionState, statement: str) -> None:
-    if not _begins(session):
-        raise _not_alone(statement)
+def _require_own_transaction(session: SessionState, statement: str) -> None:
+    if not _starts_transaction(session):
+        raise _in_block_error(statement)
 
 
-def _not_alone(statement: str) -> TransactionError:
+def _in_block_error(statement: str) -> TransactionError:
     return TransactionError(f"{statement} cannot run inside a transaction block", "25001")

@@ -1,6 +1,6 @@
 """Dispatches utility statements to their handlers, and implements the short ones, such as SHOW and DISCARD.
 
-`_TABLE` and the instance's features map each parse node to its handler. All other statements go to `sql.ddl`.
+`_HANDLERS` and the instance's features map each parse node to its handler. All other statements go to `sql.ddl`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from shardforge.sql.session.commands import (
 from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.ddl import restricted
 from shardforge.sql.session.ddl.context import begin_ddl
-from shardforge.sql.session.ddl.leftovers import forget_leftovers
+from shardforge.sql.session.ddl.leftovers import prune_dropped_entries
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.resources import temporary
@@ -39,7 +39,7 @@ from shardforge.sql.session.results.outcome import Outcome, text_columns
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.parameters import parameter
 from shardforge.sql.session.transaction import read_only
-from shardforge.sql.session.transaction.admission import take_lasting_snapshot
+from shardforge.sql.session.transaction.admission import take_transaction_snapshot
 from shardforge.sql.session.transaction.control import TransactionControl
 
 Run = Callable[[TransactionControl, Node, Prepared, Sequence[Any]], Awaitable[Outcome]]
@@ -77,7 +77,7 @@ def result_columns(
     return None
 
 
-def returns_others(prepared: Prepared) -> bool:
+def has_indirect_columns(prepared: Prepared) -> bool:
     """Whether the result columns come from a named cursor or statement, and so can differ between executions."""
     return prepared.kind in ("fetchstmt", "executestmt")
 
@@ -101,17 +101,17 @@ async def _run_with_snapshot(
     tables, so that no DDL on those tables is newer than the snapshot.
     """
     if name in ("DoStmt", "CallStmt"):
-        await take_lasting_snapshot(session)
+        await take_transaction_snapshot(session)
     outcome = await _run(session, name, prepared, params)
     if session.shares_transaction or session.open_transaction is not None:
-        await take_lasting_snapshot(session)
+        await take_transaction_snapshot(session)
     return outcome
 
 
 def _run(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
     if name == "UpdateStmt" and prepared.steps is None:  # an UPDATE with neither a plan nor rules: pg_constraint
         return revalidation.run(session, prepared, params)
-    function = _TABLE.get(name) or session.instance.features.statements.get(name)
+    function = _HANDLERS.get(name) or session.instance.features.statements.get(name)
     if function is not None:
         return function(session, prepared.node[name], prepared, params)
     return _ddl(session, prepared)
@@ -131,7 +131,7 @@ def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked
 async def _ddl(session: TransactionControl, prepared: Prepared) -> Outcome:
     if session.read_only and not read_only.allows(session, prepared.node):
         raise read_only.refusal(command_name(prepared.node), session.read_only_hint)
-    forget_leftovers(session.instance)
+    prune_dropped_entries(session.instance)
     tag = await concurrently.run(session, prepared.node, prepared.text)
     if tag is not None:
         return Outcome(tag)
@@ -187,15 +187,15 @@ async def _notify(
 
 
 async def _refused(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    raise unsupported(_REFUSED[next(iter(prepared.node))])
+    raise unsupported(_UNSUPPORTED[next(iter(prepared.node))])
 
 
-_REFUSED = {
+_UNSUPPORTED = {
     "MergeStmt": "MERGE",
     "LoadStmt": "LOAD",
 }
 
-_TABLE: dict[str, Run] = {
+_HANDLERS: dict[str, Run] = {
     "TransactionStmt": blocks.run,
     "VariableSetStmt": set_parameter.run,
     "VariableShowStmt": _show,
@@ -218,5 +218,5 @@ _TABLE: dict[str, Run] = {
     "SelectStmt": query_tables.create,
     **dict.fromkeys(("InsertStmt", "UpdateStmt", "DeleteStmt"), rules.run),
     "RefreshMatViewStmt": query_tables.refresh,
-    **dict.fromkeys(_REFUSED, _refused),
+    **dict.fromkeys(_UNSUPPORTED, _refused),
 }

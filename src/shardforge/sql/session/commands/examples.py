@@ -29,11 +29,11 @@ def _uses_temporary(session: SessionState, prepared: Prepared) -> bool:
     Another session would resolve the name to a permanent relation, and suggest indexes for the wrong table.
     """
     catalog = session.overlay or session.instance.catalog.snapshot_of(session.database_id)
-    if catalog is None or (own := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
+    if catalog is None or (temp_schema := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
         return False
     if prepared.executable is not None:  # a cached plan does not retain its parse tree
-        names = [name for schema, name in prepared.dependencies.relation_names() if schema == own.id]
+        names = [name for schema, name in prepared.dependencies.relation_names() if schema == temp_schema.id]
     else:
         named = range_vars(innermost(prepared.parsed().node), targets=True)
         names = [one["relname"] for one in named if "schemaname" not in one]
-    return any(catalog.relation_in(own, name) is not None for name in names)
+    return any(catalog.relation_in(temp_schema, name) is not None for name in names)

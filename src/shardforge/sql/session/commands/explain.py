@@ -28,7 +28,7 @@ INTERRUPTIBLE = True  # safe to preempt: it uses only its own statement and a ca
 
 Node = dict[str, Any]
 _KNOWN = {"analyze", "costs", "format", "generic_plan"} | ignored_options("EXPLAIN")
-_WORDS = {"format": ("text", *FORMATS), "serialize": ("text", "binary", "none", "off")}
+_OPTION_VALUES = {"format": ("text", *FORMATS), "serialize": ("text", "binary", "none", "off")}
 """The allowed values of the non-boolean options."""
 
 
@@ -38,7 +38,7 @@ def _options(node: Node) -> dict[str, Any]:
         name, argument = item["DefElem"]["defname"], item["DefElem"].get("arg")
         if name not in _KNOWN:
             raise QueryError(f'unrecognized EXPLAIN option "{name}"', "42601")
-        options[name] = _word(name, argument) if name in _WORDS else flag(name, argument)
+        options[name] = _word(name, argument) if name in _OPTION_VALUES else flag(name, argument)
     if options["serialize"] in ("text", "binary") and not options.get("analyze"):
         raise QueryError("EXPLAIN option SERIALIZE requires ANALYZE", "22023")
     return options
@@ -46,7 +46,7 @@ def _options(node: Node) -> dict[str, Any]:
 
 def _word(name: str, argument: Node | None) -> str:
     word = "text" if name == "serialize" and argument is None else option_text(argument).lower()
-    if word not in _WORDS[name]:
+    if word not in _OPTION_VALUES[name]:
         raise QueryError(f'unrecognized value for EXPLAIN option "{name}": "{word}"', "22023")
     return word
 
@@ -67,25 +67,25 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     """Return a statement's plan as lines. With ANALYZE, run the statement and include each node's actual counts."""
     columns, options = columns_of(node), _options(node)
     await require_recent_catalog(session)
-    whole = _prepared(session, prepared, node["query"])
-    inner, values = _planned(session, whole, params)
+    target = _prepared(session, prepared, node["query"])
+    inner, values = _planned(session, target, params)
     analyzes = options.get("analyze", False)
-    is_unbound = options.get("generic_plan", False) and len(params) < len(whole.parameter_types)
+    is_unbound = options.get("generic_plan", False) and len(params) < len(target.parameter_types)
     if analyzes and is_unbound:
         raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
     session.check_privileges(inner)
     if inner.has_plan:  # estimates reveal information about the rows, even without ANALYZE
         await session.audit_use(inner.kind, inner.needs)
-    inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
+    inner = session.runner.with_partitions(inner, None if len(params) < len(target.parameter_types) else values)
     audience = Audience(session.catalog)
     if inner.steps is not None:
         lines = _explain_steps(session, inner, audience)
         if analyzes:
-            lines.append(await _timed(session, whole, params))
+            lines.append(await _timed(session, target, params))
     elif inner.executable is None:
         lines = [UTILITY]
-    elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
-        lines = [*inner.executable.plan.explain(audience), await _timed(session, whole, params)]
+    elif analyzes and (target.kind == "createtableasstmt" or "intoClause" in target.node.get("SelectStmt", ())):
+        lines = [*inner.executable.plan.explain(audience), await _timed(session, target, params)]
     elif analyzes:
         lines = await _analyze(session, inner, values)
     elif is_unbound:
@@ -160,18 +160,18 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
     executable = inner.executable
     if executable is None:  # a rule was created concurrently
         raise serialization_failure(cause="change of a definition")
-    begun_ns = session.instance.clock.monotonic_ns()
+    start_ns = session.instance.clock.monotonic_ns()
     planning = Replanner(session, inner, executable) if session.stale is None else None
     lines = await executable.analyze(context, params, planning, Audience(session.catalog))
-    return [*lines, _time_since(session, begun_ns)]
+    return [*lines, _time_since(session, start_ns)]
 
 
-async def _timed(session: SessionState, whole: Prepared, params: Sequence[Any]) -> str:
+async def _timed(session: SessionState, target: Prepared, params: Sequence[Any]) -> str:
     """Run and time a statement that consists of several plans, and so has no per-node counts."""
-    begun_ns = session.instance.clock.monotonic_ns()
-    await session.runner.run(whole, params)
-    return _time_since(session, begun_ns)
+    start_ns = session.instance.clock.monotonic_ns()
+    await session.runner.run(target, params)
+    return _time_since(session, start_ns)
 
 
-def _time_since(session: SessionState, begun_ns: int) -> str:
-    return f"Execution Time: {(session.instance.clock.monotonic_ns() - begun_ns) / 1e6:.3f} ms"
+def _time_since(session: SessionState, start_ns: int) -> str:
+    return f"Execution Time: {(session.instance.clock.monotonic_ns() - start_ns) / 1e6:.3f} ms"

@@ -38,24 +38,24 @@ _CHANGES: Final = frozenset({"Insert", "Update", "Delete"})
 _LISTS: Final = frozenset({"Sort Key", "Presorted Key", "Group Key"})
 
 
-def _titled(title: str) -> Properties:
+def _parse_title(title: str) -> Properties:
     """Parse the properties from the first line of a plan node."""
     found = _TITLE.fullmatch(title)
     assert found is not None, "every part of a title may be missing"
     kind, relation = found["type"], found["relation"]
     join = _JOIN.fullmatch(kind)
     if kind in _CHANGES:
-        told: Properties = {"Node Type": "ModifyTable", "Operation": kind}
+        properties: Properties = {"Node Type": "ModifyTable", "Operation": kind}
     elif join is not None:
         base = "Nested Loop" if join[1] == "Nested Loop" else f"{join[1]} Join"
-        told = {"Node Type": base, "Join Type": (join[2] or " Inner").strip()}
+        properties = {"Node Type": base, "Join Type": (join[2] or " Inner").strip()}
     else:
-        told = {"Node Type": kind}
+        properties = {"Node Type": kind}
     if found["index"] is not None:
-        told |= {"Scan Direction": "Backward" if found["backward"] else "Forward", "Index Name": found["index"]}
+        properties |= {"Scan Direction": "Backward" if found["backward"] else "Forward", "Index Name": found["index"]}
     if relation is not None:
-        told |= {"Relation Name": relation, "Alias": found["alias"] or relation}
-    return told
+        properties |= {"Relation Name": relation, "Alias": found["alias"] or relation}
+    return properties
 
 
 def _value(name: str, text: str) -> Any:
@@ -69,7 +69,7 @@ def _value(name: str, text: str) -> Any:
 
 def _tree_of(lines: Sequence[str]) -> Properties:
     """Parse the lines into a tree under the key `Plan`, with the statement-level properties next to that key."""
-    whole: Properties = {"Plan": {}}
+    root: Properties = {"Plan": {}}
     path: list[tuple[int, Properties]] = []
     """The path from the root to the most recent node, with each node's indentation."""
     label = ""
@@ -82,26 +82,26 @@ def _tree_of(lines: Sequence[str]) -> Properties:
             if not colon:
                 label = name
             elif depth == 0:
-                whole[name] = _value(name, text)
+                root[name] = _value(name, text)
             else:
                 path[-1][1][name] = _value(name, text)
             continue
         while path and path[-1][0] >= depth:
             path.pop()
-        told = _titled(node["title"])
+        properties = _parse_title(node["title"])
         if path:
-            told["Parent Relationship"] = label or ("Inner" if path[-1][1].get("Plans") else "Outer")
-            path[-1][1].setdefault("Plans", []).append(told)
+            properties["Parent Relationship"] = label or ("Inner" if path[-1][1].get("Plans") else "Outer")
+            path[-1][1].setdefault("Plans", []).append(properties)
         else:
-            whole["Plan"] = told
+            root["Plan"] = properties
         for key, group, kind in _MEASURES:
             if node[group] is not None:
-                told[key] = kind(node[group])
+                properties[key] = kind(node[group])
         if node["never"]:
-            told |= {"Actual Rows": 0, "Actual Loops": 0}
-        path.append((depth, told))
+            properties |= {"Actual Rows": 0, "Actual Loops": 0}
+        path.append((depth, properties))
         label = ""
-    return {**whole, "Plan": _without_filters(whole["Plan"])}
+    return {**root, "Plan": _without_filters(root["Plan"])}
 
 
 _MEASURES: Final[tuple[tuple[str, str, Callable[[str], float]], ...]] = (
@@ -134,14 +134,14 @@ def _entries(lines: Sequence[str], *, with_lines: bool = False) -> list[Properti
     """Return one entry per statement. Rules can produce zero or more, whose plans are separated by empty lines."""
     entries: list[Properties | str] = []
     last: Properties = {}
-    for own in [list(group) for has_text, group in groupby(lines, bool) if has_text]:
-        if own[0] in (UTILITY, NOTHING):
-            entries += [UTILITY] if own[0] == UTILITY else []
-            last |= {name: _value(name, text) for name, _, text in (line.partition(": ") for line in own[1:])}
+    for plan_lines in [list(group) for has_text, group in groupby(lines, bool) if has_text]:
+        if plan_lines[0] in (UTILITY, NOTHING):
+            entries += [UTILITY] if plan_lines[0] == UTILITY else []
+            last |= {name: _value(name, text) for name, _, text in (line.partition(": ") for line in plan_lines[1:])}
             continue
-        last = _ordered(_tree_of(own))
+        last = _ordered(_tree_of(plan_lines))
         if with_lines:
-            last["Plan"]["Lines"] = own
+            last["Plan"]["Lines"] = plan_lines
         entries.append(last)
     return entries
 

@@ -11,7 +11,7 @@ from shardforge.sql.bind import BindEnvironment, bind_scalar, resolve_type_name
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import Node
-from shardforge.sql.routines.fragments import with_places
+from shardforge.sql.routines.fragments import with_row_keys
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.results.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
 from shardforge.sql.session.results.outcome import Outcome
@@ -77,8 +77,8 @@ def executed(session: SessionState, node: Node, text: str) -> tuple[Prepared, li
     environment = _environment(session, text)
     context = session.context()
     values = []
-    for place, (argument, type_oid) in enumerate(zip(arguments, target.parameter_types, strict=True)):
-        domain = target.parameter_domains.get(place, 0)
+    for position, (argument, type_oid) in enumerate(zip(arguments, target.parameter_types, strict=True)):
+        domain = target.parameter_domains.get(position, 0)
         expression = bind_scalar(argument, environment, target_type=type_oid, domain=domain)
         values.append(compile_expression(expression, {})((), context))
     return target, values
@@ -118,7 +118,7 @@ async def declare(session: SessionState, node: Node, prepared: Prepared, params:
     query = replace(prepared.statement, node=node["query"])
     inner = await prepare_locked(session, query, prepared.parameter_types, prepared.variables, part="query")
     prepared.take_miss(inner)
-    inner = with_places(inner, session.catalog, session.search_path, session.access, session.runner.prepare_part)
+    inner = with_row_keys(inner, session.catalog, session.search_path, session.access, session.runner.prepare_part)
     prepared.take_miss(inner)
     outcome = await session.runner.run(inner, params, AS_FETCHED)
     source = RowSource(inner.columns or (), outcome.batches or once(outcome.rows or []))

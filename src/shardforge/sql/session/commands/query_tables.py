@@ -17,7 +17,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl import create_table_for_query
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.dispatch import on_current_catalog
+from shardforge.sql.ddl.dispatch import run_with_retries
 from shardforge.sql.ddl.views import materialized
 from shardforge.sql.parse import Node
 from shardforge.sql.session.commands import prepared_sql
@@ -57,12 +57,12 @@ async def create(session: SessionState, node: Node, prepared: Prepared, params: 
         raise QueryError("the query of CREATE TABLE AS has no result columns", "42601")
     exists_ok = node.get("if_not_exists", False)
     with context.transaction.as_of_now():
-        made = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
-    if made is None:
+        table = await create_table_for_query(into, inner.columns, SessionDdl(session), exists_ok)
+    if table is None:
         return Outcome("CREATE TABLE AS")
     if into.get("skipData"):
         return Outcome("SELECT 0" if "ExecuteStmt" in node["query"] else "CREATE TABLE AS")
-    insert = {"relation": materialized.computed(session.catalog, made), **_source_of_insert(query)}
+    insert = {"relation": materialized.computed(session.catalog, table), **_source_of_insert(query)}
     filling = replace(statement, node={"InsertStmt": insert})
     filled = await session.runner.run(session.runner.prepare_parsed(filling, types, variables=variables), params)
     count = int(filled.tag.rsplit(" ", 1)[1])
@@ -85,7 +85,7 @@ async def _create_view(session: SessionState, node: Node, prepared: Prepared) ->
     context.transaction = session.transaction()
     ctx, text = SessionDdl(session), prepared.statement.text
     with context.transaction.as_of_now():
-        table = await on_current_catalog(ctx, text, lambda ddl: materialized.create_materialized_view(ddl, node))
+        table = await run_with_retries(ctx, text, lambda ddl: materialized.create_materialized_view(ddl, node))
     if table is None or node["into"].get("skipData"):
         return Outcome("CREATE MATERIALIZED VIEW")
     with as_owner(session, table):
@@ -100,7 +100,7 @@ async def refresh(session: SessionState, node: Node, prepared: Prepared, params:
     context.transaction = session.transaction()
     ctx, text = SessionDdl(session), prepared.statement.text
     with context.transaction.as_of_now():
-        table = await on_current_catalog(ctx, text, lambda ddl: materialized.begin_refresh(ddl, node))
+        table = await run_with_retries(ctx, text, lambda ddl: materialized.begin_refresh(ddl, node))
     ddl = Ddl(ctx, text)
     with as_owner(session, table):
         if node.get("concurrent"):

@@ -33,7 +33,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         chosen: set[int] = set()
         for item in node["constraints"]:
             chosen |= _deferrable(session, item["RangeVar"], deferred=deferred)
-        context.deferral.set_some(chosen, deferred=deferred)
+        context.deferral.set_named(chosen, deferred=deferred)
     if not deferred:
         await context.check_deferred_now()
     return Outcome("SET CONSTRAINTS")
@@ -44,7 +44,7 @@ def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int
     if name.get("catalogname", session.database) != session.database:
         shown = ".".join(name[part] for part in ("catalogname", "schemaname", "relname"))
         raise QueryError(f'cross-database references are not implemented: "{shown}"', "0A000")
-    catalog, wanted = session.catalog, name["relname"]
+    catalog, constraint_name = session.catalog, name["relname"]
     if "schemaname" in name:
         schemas = [catalog.schema_for_lookup(name["schemaname"], session.search_path).id]
     else:
@@ -52,30 +52,30 @@ def _deferrable(session: SessionState, name: Node, *, deferred: bool) -> set[int
     for schema in schemas:
         found = [
             constraint
-            for table in catalog.referring([(schema, wanted)], _constraint_names)
+            for table in catalog.referring([(schema, constraint_name)], _constraint_names)
             if isinstance(table, Table)
             for constraint in _constraints(table)
-            if constraint.name == wanted
+            if constraint.name == constraint_name
         ]
         if found:
             keys = [c for c in found if not isinstance(c, Check) and c.deferrable]
             if deferred and len(keys) < len(found):
-                raise QueryError(f'constraint "{wanted}" is not deferrable', "42809")
-            return _with_parts(catalog, keys)
-    raise QueryError(f'constraint "{wanted}" does not exist', "42704")
+                raise QueryError(f'constraint "{constraint_name}" is not deferrable', "42809")
+            return _with_inherited(catalog, keys)
+    raise QueryError(f'constraint "{constraint_name}" does not exist', "42704")
 
 
-def _with_parts(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index | Trigger]) -> set[int]:
+def _with_inherited(catalog: CatalogSnapshot, keys: Sequence[ForeignKey | Index | Trigger]) -> set[int]:
     """Return the oids of these constraints and of the constraints that partitions inherit from them."""
     found: set[int] = set()
     while keys:
         found |= {key.constraint_oid if isinstance(key, Index) else key.oid for key in keys}
-        above = {key.id if isinstance(key, Index) else key.oid for key in keys}
-        parts = [table for table in catalog.referring(above, _parents) if isinstance(table, Table)]
+        parent_oids = {key.id if isinstance(key, Index) else key.oid for key in keys}
+        partitions = [table for table in catalog.referring(parent_oids, _parents) if isinstance(table, Table)]
         keys = [
-            *(key for table in parts for key in table.foreign_keys if key.parent in above),
-            *(index for table in parts for index in table.indexes if index.parent in above),
-            *(trigger for table in parts for trigger in table.triggers if trigger.parent in above),
+            *(key for table in partitions for key in table.foreign_keys if key.parent in parent_oids),
+            *(index for table in partitions for index in table.indexes if index.parent in parent_oids),
+            *(trigger for table in partitions for trigger in table.triggers if trigger.parent in parent_oids),
         ]
     return found
 

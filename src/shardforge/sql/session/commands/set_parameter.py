@@ -40,9 +40,9 @@ async def run(session: TransactionControl, node: Node, prepared: Prepared, param
     if _is_form(node, "TRANSACTION SNAPSHOT"):
         await shared_snapshots.adopt(session, session.savepoints, constant(node["args"][0]))
         return Outcome("SET")
-    gives_way = _is_form(node, "TRANSACTION") and await _drop_unused_transaction(session)
+    replaces_transaction = _is_form(node, "TRANSACTION") and await _drop_unused_transaction(session)
     outcome = _assign(session, node)
-    if gives_way:
+    if replaces_transaction:
         session.context().transaction = session.transaction()
     if _sets_commit_key(node):
         await commit_key.announce(session)

@@ -53,24 +53,24 @@ async def rows(session: SessionState, relation: dict[str, Any] | None) -> list[t
     if relation is not None:
         schema, name = relation.get("schemaname"), relation["relname"]
         spans = _spans(snapshot.table(schema, name, session.search_path))
-    shown = bytes if session.access is None else without_values  # a boundary is a prefix of a row's key
+    visible_key = bytes if session.access is None else without_values  # a boundary is a prefix of a row's key
     coordinator, client = session.coordinator, session.coordinator.client
     stored = await transact(coordinator, _stored)
-    told: Mapping[ShardId, tuple[int | None, Description | Replica]]
+    reported: Mapping[ShardId, tuple[int | None, Description | Replica]]
     if coordinator.stale is None:
         await client.locate()
-        client.seed(existing(stored, _known(coordinator, None)))
-        told = await _descriptions(client, _known(coordinator, spans))
+        client.seed(existing(stored, _known_shards(coordinator, None)))
+        reported = await _descriptions(client, _known_shards(coordinator, spans))
     else:
-        told = {replica.id: (replica.group.lead or None, replica) for replica in client.host.live}
+        reported = {replica.id: (replica.group.lead or None, replica) for replica in client.host.live}
     found, sticky = [], sticky_of(stored.values())
-    for shard in _known(coordinator, spans):
-        leader, state = told.get(shard.id) or (None, client.host.find(shard.id))
-        bounds = [printed(shown(key), names) for key in shard.span.bounds]
+    for shard in _known_shards(coordinator, spans):
+        leader, state = reported.get(shard.id) or (None, client.host.find(shard.id))
+        bounds = [printed(visible_key(key), names) for key in shard.span.bounds]
         if isinstance(state, Replica):
             state = Description(state.group.members, state.machine.size_bytes, state.machine.ledger.collected)
-        held = (None, None) if state is None else (",".join(map(str, state.members.voters)), state.size_bytes)
-        found.append((shard.id, *bounds, shard.epoch, leader, *held, shard.id in sticky))
+        details = (None, None) if state is None else (",".join(map(str, state.members.voters)), state.size_bytes)
+        found.append((shard.id, *bounds, shard.epoch, leader, *details, shard.id in sticky))
     return found
 
 
@@ -79,7 +79,7 @@ async def _stored(transaction: Transaction) -> dict[ShardId, ShardRow]:
     return {row.id: row for row in [decode_row(value) async for chunk in chunks for _, value in chunk]}
 
 
-def _known(coordinator: Coordinator, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
+def _known_shards(coordinator: Coordinator, spans: list[tuple[bytes, bytes]] | None) -> list[ShardDescriptor]:
     router = coordinator.router if coordinator.stale is None else coordinator.stale.router
     shards = [shard.descriptor for shard in router.shards if shard.descriptor.epoch]
     return [shard for shard in shards if spans is None or any(shard.span.overlaps(*span) for span in spans)]
@@ -93,17 +93,17 @@ async def _descriptions(
     try:
         if asked:
             await asyncio.wait(asked, timeout=ANSWER_SECONDS)
-        answered = [task.result() for task in asked if task.done() and not isinstance(task.exception(), DatabaseError)]
+        responses = [task.result() for task in asked if task.done() and not isinstance(task.exception(), DatabaseError)]
     finally:
         for task in asked:
             task.cancel()
-    return {shard.id: (shard.node or None, answer) for answers in answered for shard, answer in answers}
+    return {shard.id: (shard.node or None, answer) for answers in responses for shard, answer in answers}
 
 
 def shards_of(instance: Instance, database: str, schema: str, table: str) -> set[ShardId]:
     """The shards that hold a table and its indexes. Raises QueryError 42P01, 3D000."""
     spans = _spans(instance.catalog.current(database).table(schema, table, ()))
-    return {shard.id for shard in _known(instance.store.coordinator, spans)}
+    return {shard.id for shard in _known_shards(instance.store.coordinator, spans)}
 
 
 def _spans(table: Table) -> list[tuple[bytes, bytes]]:

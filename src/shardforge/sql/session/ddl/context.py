@@ -152,11 +152,11 @@ class SessionDdl:
         """Temporarily resolve enum labels against another catalog."""
         settings = self.session.settings
         functions = CatalogFunctions(catalog, self.search_path, settings)
-        usual, settings.catalog_now = settings.catalog_now, lambda: functions
+        previous, settings.catalog_now = settings.catalog_now, lambda: functions
         try:
             yield
         finally:
-            settings.catalog_now = usual
+            settings.catalog_now = previous
 
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
         """Return a context in which code runs as the table's owner, in a security-restricted operation."""

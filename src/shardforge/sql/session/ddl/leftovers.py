@@ -19,7 +19,7 @@ SPARE: Final = 2_000
 """Additional growth allowed before a cleanup, so that a small catalog is not scanned too often."""
 
 
-def forget_leftovers(instance: Instance) -> None:
+def prune_dropped_entries(instance: Instance) -> None:
     """Remove the entries of relations that no longer exist, if the number of entries has doubled. May yield."""
     catalog = instance.catalog
     memories: list[dict[int, Any]] = [instance.usage.counts, catalog.redefined, catalog.row_numbers.blocks]

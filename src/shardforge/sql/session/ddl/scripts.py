@@ -9,7 +9,7 @@ from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.catalog.typenames import naming_types
+from shardforge.sql.catalog.typenames import with_type_names
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, checked, parse
 from shardforge.sql.session.state import SessionState
@@ -27,11 +27,11 @@ async def run_script(
             for statement in parse(text):
                 yield_point()
                 offset = statement.offset
-                with naming_types(session.catalog, session.search_path):
+                with with_type_names(session.catalog, session.search_path):
                     await _run(session, checked(replace(statement, offset=0)))
     except DatabaseError as error:
-        place = offset + error.position - 1 if error.position else len(text) - len(text[offset:].lstrip())
-        line = text.count("\n", 0, place) + 1
+        error_offset = offset + error.position - 1 if error.position else len(text) - len(text[offset:].lstrip())
+        line = text.count("\n", 0, error_offset) + 1
         error.position = 0  # the position does not refer to the client's text
         error.context = f'{error.context}\nextension script file "{file}", near line {line}'.strip()
         raise

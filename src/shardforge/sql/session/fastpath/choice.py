@@ -67,13 +67,13 @@ def try_fast_path(
     return _counted(session, execution_paths.ONE_ROW, _try_change(session, prepared, change, params))
 
 
-def _counted(session: TransactionControl, way: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
+def _counted(session: TransactionControl, path: str, outcome: Outcome | Parked | None) -> Outcome | Parked | None:
     """Count the path if the statement has completed, and return `outcome` unchanged.
 
     A parked statement is counted when it finishes, and a declined statement is counted by the general path.
     """
     if isinstance(outcome, Outcome):
-        session.instance.telemetry.ways[way].taken += 1
+        session.instance.telemetry.ways[path].taken += 1
     return outcome
 
 

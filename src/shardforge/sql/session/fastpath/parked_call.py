@@ -19,11 +19,11 @@ from shardforge.sql.session.transaction.admission import is_still_admitted
 class ParkedCall(Parked):
     """A statement that waits for one call to a leader, and then builds its outcome from the response."""
 
-    def __init__(self, session: SessionState, prepared: Prepared, way: str) -> None:
+    def __init__(self, session: SessionState, prepared: Prepared, path: str) -> None:
         super().__init__()
         self._session = session
         self._prepared = prepared
-        self._count = session.instance.telemetry.ways[way]
+        self._count = session.instance.telemetry.ways[path]
         self._awaited: Awaited | None = None
 
     @abstractmethod

@@ -63,13 +63,13 @@ class ParkedQuery(ParkedCall):
         if self._snapshot:
             self._prepare_copy()
         else:
-            self._awaited = copies.ask_for_snapshot().then(self._take_snapshot)
+            self._awaited = copies.ask_for_snapshot().then(self._on_snapshot)
 
-    def _take_snapshot(self, answer: SnapshotTime | DatabaseError) -> None:
-        if isinstance(answer, DatabaseError):
-            self.wake(answer)
+    def _on_snapshot(self, response: SnapshotTime | DatabaseError) -> None:
+        if isinstance(response, DatabaseError):
+            self.wake(response)
         else:
-            self._snapshot = answer.timestamp
+            self._snapshot = response.timestamp
             self._prepare_copy()
 
     def _prepare_copy(self) -> None:

@@ -23,12 +23,12 @@ from shardforge.sql.session.results.outcome import Outcome, changed_one, selecte
 from shardforge.sql.session.state import SessionState
 from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import Transaction, WaitPolicy
-from shardforge.txn.locking import note_row, wait_policy
+from shardforge.txn.locking import record_lock_result, wait_policy
 
 
 class _ParkedForRow(ParkedCall):
-    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, way: str) -> None:
-        super().__init__(session, prepared, way)
+    def __init__(self, session: SessionState, prepared: Prepared, missing: MissingRow, path: str) -> None:
+        super().__init__(session, prepared, path)
         self._missing = missing
         self._shard = session.coordinator.router.shard_of(missing.key)
         self._value: bytes | None = None
@@ -103,7 +103,7 @@ class ParkedChange(_ParkedForRow):
             if row is None:
                 self._follow_leader()
             else:
-                self._value = note_row(transaction, key, strength, WaitPolicy.EXISTING, row).value
+                self._value = record_lock_result(transaction, key, strength, WaitPolicy.EXISTING, row).value
                 self.wake()
         elif isinstance(answer, MovedError):
             self._follow_leader()

@@ -19,7 +19,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.row_locks import RowLocks
-from shardforge.txn.statement_locks import ask_ahead, worth_asking
+from shardforge.txn.statement_locks import ask_ahead, remote_lock_requests
 
 
 async def lock_series(
@@ -40,7 +40,7 @@ async def lock_series(
         return None  # the snapshot must be allocated by the statement's admission (rule R9)
     wanted: dict[bytes, Wish] = {}
     with suppress(DatabaseError):  # the same execution will fail again when it runs, ending the batch
-        wanted = worth_asking(transaction, foresight.keys(context, prepared.arguments(first)))
+        wanted = remote_lock_requests(transaction, foresight.keys(context, prepared.arguments(first)))
         for params in further if wanted else ():
             yield_point()
             for key, wish in foresight.keys(context, prepared.arguments(params)).items():

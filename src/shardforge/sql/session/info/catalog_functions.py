@@ -66,7 +66,7 @@ from shardforge.sql.stored.routines import options_text, quoted_body
 from shardforge.sql.stored.shown import Reader, plain_strings
 from shardforge.sql.stored.triggers import trigger_text
 from shardforge.sql.types import oids
-from shardforge.sql.types.integers import regprocedure_text, written_oid
+from shardforge.sql.types.integers import parse_numeric_oid, regprocedure_text
 from shardforge.sql.types.registry import (
     UNNAMED,
     array_of,
@@ -107,7 +107,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def regtype_in(self, text: str) -> int:
         """Resolve an SQL type name to its oid. Raises: 42704."""
-        if (written := written_oid(text)) is not None:
+        if (written := parse_numeric_oid(text)) is not None:
             return written
         node = parse_type_name(text)
         names = [part["String"]["sval"] for part in node["names"]]
@@ -203,7 +203,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def regnamespace_in(self, text: str) -> int:
         """The oid of a schema. Raises: 3F000."""
-        if (written := written_oid(text)) is not None:
+        if (written := parse_numeric_oid(text)) is not None:
             return written
         return self.snapshot.schema_for_lookup(unqualified_name(text), self.search_path).id
 
@@ -249,11 +249,11 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """Return the function's name, schema-qualified if the bare name is ambiguous, as in PostgreSQL."""
         if oid == 0:
             return "-"
-        own = self.snapshot.routines.get(oid)
-        if own is not None:
-            name, schema = own.routine.name, self.snapshot.schema_by_id(own.routine.schema_id)
+        user_routine = self.snapshot.routines.get(oid)
+        if user_routine is not None:
+            name, schema = user_routine.routine.name, self.snapshot.schema_by_id(user_routine.routine.schema_id)
             same = [k for k in self.snapshot.routines.named(name) if self.routine_is_visible(k.routine.id)]
-            plain = [own] == same and not pgdata.procs_named(name)
+            plain = [user_routine] == same and not pgdata.procs_named(name)
             return quote_identifier(name) if plain or schema is None else quote_qualified(schema.name, name)
         row = pgdata.proc_by_oid(oid)
         if row is None:
@@ -265,8 +265,8 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def regprocedure_out(self, oid: int) -> str:
         """The function's name with the types of its arguments."""
-        own = self.snapshot.routines.get(oid)
-        if own is None:
+        user_routine = self.snapshot.routines.get(oid)
+        if user_routine is None:
             name, parenthesis, types = regprocedure_text(oid).partition("(")
             if pgdata.is_newer(oid):
                 name = newer_name(name, self.snapshot, self.search_path)
@@ -275,11 +275,11 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             if oid in pgdata.EXTENSION_OIDS and (row := pgdata.proc_by_oid(oid)) is not None:
                 types = f"{','.join(self.format_type(one, None) for one in row.proargtypes)})"
             return name + parenthesis + types
-        name = quote_identifier(own.routine.name)
-        schema = self.snapshot.schema_by_id(own.routine.schema_id)
+        name = quote_identifier(user_routine.routine.name)
+        schema = self.snapshot.schema_by_id(user_routine.routine.schema_id)
         if schema is not None and not self.routine_is_visible(oid):
-            name = quote_qualified(schema.name, own.routine.name)
-        return f"{name}({','.join(self.format_type(p.declared, None) for p in inputs(own.routine))})"
+            name = quote_qualified(schema.name, user_routine.routine.name)
+        return f"{name}({','.join(self.format_type(p.declared, None) for p in inputs(user_routine.routine))})"
 
     # ---- routines --------------------------------------------------------------------------------
 
@@ -402,9 +402,9 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             return ", ".join(map(self._definitions.expression_alone, unpacked_list(text)))
         if found.bound is not None and found.bound.text == text:
             return self._reader.visible(text)
-        for policy, place in queries_of(found):
-            if getattr(policy, place).query == text:
-                return policy_text(self._reader, getattr(policy, place), Style(pretty))
+        for policy, field_name in queries_of(found):
+            if getattr(policy, field_name).query == text:
+                return policy_text(self._reader, getattr(policy, field_name), Style(pretty))
         return ", ".join(self._definitions.expression(found, one, pretty=pretty) for one in unpacked_list(text))
 
     def row_security_active(self, relation: int) -> bool:
@@ -516,35 +516,35 @@ class CatalogFunctions(SearchObjects, PublishedTables):
     # ---- sequences -------------------------------------------------------------------------------
 
     @property
-    def _own_sequences(self) -> SequenceFunctions:
+    def _session_sequences(self) -> SequenceFunctions:
         assert self._sequences is not None, "a session's catalog has its sequences"
         return self._sequences
 
     def sequence(self, oid: int, rights: str) -> SequenceDescriptor:
         """Return a sequence, requiring one of the privileges in `rights`, if any. Raises: 42P01, 42809, 42501."""
         self._require_sequence(oid, rights)
-        return self._own_sequences.defined(oid)
+        return self._session_sequences.defined(oid)
 
     def nextval(self, oid: int, for_identity: bool) -> int:
         """Return the next value. An identity column needs no privilege for this. Raises: 2200H."""
         if not for_identity:
             self._require_sequence(oid, "Uw")
-        return self._own_sequences.nextval(oid)
+        return self._session_sequences.nextval(oid)
 
     def currval(self, oid: int) -> int:
         """Return the session's last value. An identity column's sequence needs no privilege. Raises: 55000."""
         if not self.sequence(oid, "").identity:
             self._require_sequence(oid, "Ur")
-        return self._own_sequences.currval(oid)
+        return self._session_sequences.currval(oid)
 
     def lastval(self) -> int:
         """The value of the session's last nextval. Raises: 55000, 42501."""
-        return self.currval(self._own_sequences.last_used())
+        return self.currval(self._session_sequences.last_used())
 
     def setval(self, oid: int, value: int, called: bool) -> None:
         """Set the position. Raises: 22003."""
         self._require_sequence(oid, "w")
-        self._own_sequences.setval(oid, value, called)
+        self._session_sequences.setval(oid, value, called)
 
     def _require_sequence(self, oid: int, rights: str) -> None:
         """Raise 42501 unless the user has one of these privileges on the sequence."""

@@ -12,7 +12,7 @@ from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.virtual.comments import system_descriptions
 
-_OF_NAMED_OBJECTS: Final = (
+_NAMED_OBJECT_CATALOGS: Final = (
     None,
     "pg_collation",
     "pg_opclass",
@@ -52,7 +52,7 @@ def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str 
         known_operator = next((own for _, own in snapshot.routines.operators() if own.oid == oid), None)
         if known_operator is not None:
             return known_operator.comment
-    known_object = snapshot.objects.get(oid) if catalog in _OF_NAMED_OBJECTS else None
+    known_object = snapshot.objects.get(oid) if catalog in _NAMED_OBJECT_CATALOGS else None
     if known_object is not None:
         return known_object.comment
     if catalog in (None, "pg_trigger"):

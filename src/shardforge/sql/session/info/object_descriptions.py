@@ -137,8 +137,8 @@ def operator_signature(catalog: ObjectNames, oid: int) -> str:
 
 
 def _signature(catalog: ObjectNames, schema: str | None, name: str, *sides: int) -> str:
-    place = "" if schema is None else f"{quote_identifier(schema)}."
-    return f"{place}{name}({','.join(catalog.format_type(side, None) if side else 'NONE' for side in sides)})"
+    qualifier = "" if schema is None else f"{quote_identifier(schema)}."
+    return f"{qualifier}{name}({','.join(catalog.format_type(side, None) if side else 'NONE' for side in sides)})"
 
 
 def _operator(catalog: ObjectNames, oid: int) -> str | None:
@@ -147,8 +147,8 @@ def _operator(catalog: ObjectNames, oid: int) -> str | None:
 
 
 def _cast(catalog: ObjectNames, oid: int) -> str | None:
-    own = (((cast.source, cast.target), cast.oid) for _, cast in catalog.snapshot.routines.casts.values())
-    for (source, target), known in (*own, *((types, row.oid) for types, row in pgdata.casts().items())):
+    user_casts = (((cast.source, cast.target), cast.oid) for _, cast in catalog.snapshot.routines.casts.values())
+    for (source, target), known in (*user_casts, *((types, row.oid) for types, row in pgdata.casts().items())):
         if known == oid:
             return f"cast from {catalog.format_type(source, None)} to {catalog.format_type(target, None)}"
     return None
@@ -174,8 +174,8 @@ def _member(catalog: ObjectNames, oid: int) -> str | None:
             if member.oid == oid:
                 types = ", ".join(catalog.format_type(side, None) for side in (member.left, member.right))
                 target = (_operator if member.kind == "operator" else _function)(catalog, member.target) or ""
-                place = f"{member.kind} {member.number} ({types}) of {_object(catalog, family.id)}"
-                return f"{place}:{target.removeprefix(member.kind)}"
+                description = f"{member.kind} {member.number} ({types}) of {_object(catalog, family.id)}"
+                return f"{description}:{target.removeprefix(member.kind)}"
     return None
 
 

@@ -25,18 +25,18 @@ def _place(snapshot: CatalogSnapshot, oid: int) -> tuple[Table, int] | None:
 
 def partition_tree(snapshot: CatalogSnapshot, oid: int) -> Iterator[tuple[int, int | None, bool, int]]:
     """Yield (oid, parent oid, is leaf, level) for a table or index and all of its descendants."""
-    place = _place(snapshot, oid)
-    waiting = [] if place is None else [(place[0], oid, place[1], 0)]
-    while waiting:
-        table, own, parent, level = waiting.pop(0)
+    entry = _place(snapshot, oid)
+    pending = [] if entry is None else [(entry[0], oid, entry[1], 0)]
+    while pending:
+        table, own, parent, level = pending.pop(0)
         yield own, parent or None, table.partitioning is None, level
         for part in partitions_of(snapshot, table):
-            below = [part.id] if own == table.id else [index.id for index in part.indexes if index.parent == own]
-            waiting += [(part, found, own, level + 1) for found in below]
+            children = [part.id] if own == table.id else [index.id for index in part.indexes if index.parent == own]
+            pending += [(part, found, own, level + 1) for found in children]
 
 
 def partition_ancestors(snapshot: CatalogSnapshot, oid: int) -> Iterator[int]:
     """Yield a table or index, and then its ancestors from the nearest up."""
-    while oid and (place := _place(snapshot, oid)) is not None:
+    while oid and (entry := _place(snapshot, oid)) is not None:
         yield oid
-        oid = place[1]
+        oid = entry[1]

@@ -57,7 +57,7 @@ _RIGHTS: Final = {
     "server": {"USAGE": "U"},
     "foreign_data_wrapper": {"USAGE": "U"},
 }
-_NEVER_MADE: Final = {"server": "server", "foreign_data_wrapper": "foreign-data wrapper"}
+_UNCREATABLE_KINDS: Final = {"server": "server", "foreign_data_wrapper": "foreign-data wrapper"}
 """Object kinds that cannot be created here, with their names in error messages."""
 
 
@@ -93,66 +93,66 @@ class NameLookup(Protocol):
 
 
 def has_privilege(
-    known: NameLookup, kind: str, role: str | int, given: str | int, column: str | int | None, text: str
+    lookup: NameLookup, kind: str, role: str | int, target: str | int, column: str | int | None, text: str
 ) -> bool | None:
     """Whether a role has any of the privileges on an object, or None if there is no such object."""
-    wanted = _wanted(kind, text)
-    who = _role(known.snapshot, role)
-    superuser = who is not None and who.superuser and bool(wanted)
+    requested = _wanted(kind, text)
+    who = _role(lookup.snapshot, role)
+    superuser = who is not None and who.superuser and bool(requested)
     if kind in ("language", "tablespace", "parameter"):  # nothing can be granted on these
         return superuser or kind == "language"
-    if kind in _NEVER_MADE:
-        if isinstance(given, str):
-            raise QueryError(f'{_NEVER_MADE[kind]} "{abridged(given)}" does not exist', "42704")
+    if kind in _UNCREATABLE_KINDS:
+        if isinstance(target, str):
+            raise QueryError(f'{_UNCREATABLE_KINDS[kind]} "{abridged(target)}" does not exist', "42704")
         return None
-    found = _object(known, kind, given)
+    found = _object(lookup, kind, target)
     if found is None:
         return None
     if isinstance(found, VirtualTable):
         if _columns(found, kind, column) is None:
             return None
-        return superuser or (("r", False) in wanted and found.name not in FOR_SUPERUSERS)
-    roles = frozenset[int]() if who is None else memberships(known.snapshot, who, inherited=True)
+        return superuser or (("r", False) in requested and found.name not in FOR_SUPERUSERS)
+    roles = frozenset[int]() if who is None else memberships(lookup.snapshot, who, inherited=True)
     if isinstance(found, (bool, pgdata.ProcRow)):
         is_open = isinstance(found, bool) or may_call(found.proname, roles)
-        return superuser or (is_open and any(not option for _, option in wanted))
+        return superuser or (is_open and any(not option for _, option in requested))
     attnums = _columns(found, kind, column)
     if attnums is None:
         return None
-    return superuser or _has(known.snapshot, found, roles, wanted, attnums)
+    return superuser or _holds_privilege(lookup.snapshot, found, roles, requested, attnums)
 
 
 def has_large_object_privilege(
     catalog: CatalogSnapshot, role: str | int, found: LargeObject | None, text: str
 ) -> bool | None:
     """Like `has_privilege`, for a large object, which is stored as a row rather than in the catalog."""
-    wanted, who = _wanted("largeobject", text), _role(catalog, role)
+    requested, who = _wanted("largeobject", text), _role(catalog, role)
     if found is None:
         return None
     if who is not None and who.superuser:
         return True
     roles = frozenset[int]() if who is None else memberships(catalog, who, inherited=True)
-    given = [grant for grant in found.grants if not grant.grantee or grant.grantee in roles]
-    rights = "".join(grant.rights for grant in given)
-    options = "rw" if found.owner in roles else "".join(grant.options for grant in given)
-    return any(letter in (options if with_option else rights) for letter, with_option in wanted)
+    grants = [grant for grant in found.grants if not grant.grantee or grant.grantee in roles]
+    rights = "".join(grant.rights for grant in grants)
+    options = "rw" if found.owner in roles else "".join(grant.options for grant in grants)
+    return any(letter in (options if with_option else rights) for letter, with_option in requested)
 
 
-def _has(
-    catalog: CatalogSnapshot, found: Securable, roles: frozenset[int], wanted: Wanted, attnums: Iterable[int]
+def _holds_privilege(
+    catalog: CatalogSnapshot, found: Securable, roles: frozenset[int], requested: Wanted, attnums: Iterable[int]
 ) -> bool:
-    if (MAINTAIN, False) in wanted and may_maintain(catalog, found, roles):
+    if (MAINTAIN, False) in requested and may_maintain(catalog, found, roles):
         return True
     rights = rights_of(found, roles)
     options = options_of(found, roles, spelled_out(grants_of(found), catalog.database.postgresql_version))
-    if any(letter in (options if option else rights) for letter, option in wanted):
+    if any(letter in (options if option else rights) for letter, option in requested):
         return True
     if not isinstance(found, (Table, View)):
         return False
     for attnum in attnums:
         listed = found.column_acls.get(attnum, ())
-        on_column, given = column_rights(found, attnum, roles), options_of(found, roles, listed)
-        if any(letter in (given if option else on_column) for letter, option in wanted):
+        on_column, column_options = column_rights(found, attnum, roles), options_of(found, roles, listed)
+        if any(letter in (column_options if option else on_column) for letter, option in requested):
             return True
     return False
 
@@ -216,8 +216,8 @@ def _role(catalog: CatalogSnapshot, given: str | int) -> Role | None:
 
 def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: str) -> bool | None:
     """Implement pg_has_role."""
-    who, wanted = _role(catalog, role), _role(catalog, other)
-    if wanted is None:
+    who, target_role = _role(catalog, role), _role(catalog, other)
+    if target_role is None:
         return None
     found = False
     for part in _listed(text):
@@ -228,9 +228,9 @@ def has_role(catalog: CatalogSnapshot, role: str | int, other: str | int, text: 
         if who is None:
             continue
         if option:
-            found |= administers(catalog, who, wanted)
+            found |= administers(catalog, who, target_role)
         elif name == "SET":
-            found |= may_become(catalog, who, wanted)
+            found |= may_become(catalog, who, target_role)
         else:
-            found |= who.superuser or wanted.id in memberships(catalog, who, inherited=name == "USAGE")
+            found |= who.superuser or target_role.id in memberships(catalog, who, inherited=name == "USAGE")
     return found

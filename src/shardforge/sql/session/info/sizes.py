@@ -122,11 +122,11 @@ class Sizes:
                     accounts.append(_account(table, index))
         if colocated and self._databases_with_shard_keys() == 1:
             accounts.append(COLOCATED)
-            least, colocated = len(colocated) * BLOCK_BYTES, []  # as if each were rounded up
+            minimum, colocated = len(colocated) * BLOCK_BYTES, []  # as if each were rounded up
         else:
-            least = 0
+            minimum = 0
         sizes = self._tally([_TABLES], accounts).sizes if accounts else []
-        return least + sum(map(_in_blocks, sizes)) + sum(self._index(table, index) for table, index in colocated)
+        return minimum + sum(map(_in_blocks, sizes)) + sum(self._index(table, index) for table, index in colocated)
 
     def _databases_with_shard_keys(self) -> int:
         catalogs = (self._catalogs.current(database.name) for database in self._snapshot.databases())
@@ -139,12 +139,12 @@ class Sizes:
         rows of a table that is interleaved with others, so such a table is reported as at least one block.
         """
         space = IndexSpace(table, index)
-        least = BLOCK_BYTES if table.sharding.kind == "colocated" else 0
+        minimum = BLOCK_BYTES if table.sharding.kind == "colocated" else 0
         if space.kind != "colocated":
             (size,), complete = self._tally(space.whole(), [_account(table, index)])
             if size or complete:
-                return max(_in_blocks(size), least)
-        return max(_in_blocks(self._entries(table, index).bytes), least)
+                return max(_in_blocks(size), minimum)
+        return max(_in_blocks(self._entries(table, index).bytes), minimum)
 
     def _tally(self, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
         return wait_here(tally_in(self._coordinator, spans, accounts))

@@ -27,7 +27,7 @@ COMMAND_TEXT_MAX: Final = 200
 COMMANDS_MAX: Final = 200
 PARTITION_PLANS_FACTOR: Final = 4
 """The capacity for partition-specific plans, as a multiple of the capacity for statements."""
-_EVICTIONS_NOTED: Final = 10_000
+_TRACKED_EVICTIONS_MAX: Final = 10_000
 
 
 class LruCache[T]:
@@ -53,7 +53,7 @@ class LruCache[T]:
         """Insert a value, evicting the least recently used one if the cache is full."""
         self._values[key] = value
         if len(self._values) > self._size_max:
-            if len(self._evicted) >= _EVICTIONS_NOTED:
+            if len(self._evicted) >= _TRACKED_EVICTIONS_MAX:
                 self._evicted.clear()
             self._evicted.add(hash(self._values.popitem(last=False)[0]))
 

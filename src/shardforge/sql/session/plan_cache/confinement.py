@@ -44,7 +44,7 @@ def confinement_of(plan: nodes.Node) -> Function | None:
     types = _shard_key_types(first)
     if not types or any(_shard_key_types(scan) != types for scan in scans):
         return None
-    columns = [_compared_with(scans, place) for place in range(len(types))]
+    columns = [_compared_with(scans, position) for position in range(len(types))]
     return _Tenant(columns, types).prefix if all(columns) else None
 
 

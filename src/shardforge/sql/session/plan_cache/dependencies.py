@@ -21,7 +21,7 @@ STATISTICS: Final = "statistics"
 
 SETS_OF_MAPS: Final[dict[str, Any]] = {"routines": RoutineIndex, "user_types": UserTypes}
 """The parts of a snapshot whose attributes are all maps. Lookups in them are recorded like the snapshot's own."""
-_WHOLE: Final = [name for name in SETS if name not in SETS_OF_MAPS]
+_UNRECORDED_SETS: Final = [name for name in SETS if name not in SETS_OF_MAPS]
 _INNER_MAPS: Final = [f"{name}.{slot}" for name, kind in SETS_OF_MAPS.items() for slot in kind.__slots__]
 MAP_OF: Final[dict[str, Any]] = {name: attrgetter(name) for name in [*MAPS, *_INNER_MAPS]}
 """For each recorded map, by name, the function that gets it from a snapshot."""
@@ -42,7 +42,7 @@ class Dependencies:
         """The names of the relations and types that were looked up, in any schema."""
         self.complete = True
         """False if some lookups were not recorded, in which case any DDL invalidates the plan."""
-        self._sets = [getattr(catalog, name) for name in _WHOLE]
+        self._sets = [getattr(catalog, name) for name in _UNRECORDED_SETS]
         self._definitions: int = catalog.definitions_version
         self.checked: int = catalog.version
         """The version of the last snapshot in which the dependencies were valid."""
@@ -78,7 +78,7 @@ class Dependencies:
 
     def has_same_sets(self, catalog: CatalogSnapshot) -> bool:
         """Whether the parts of the catalog that every plan depends on are unchanged."""
-        return all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))
+        return all(getattr(catalog, name) is known for name, known in zip(_UNRECORDED_SETS, self._sets, strict=True))
 
     def _has_same_definitions(self, catalog: CatalogSnapshot) -> bool:
         return (

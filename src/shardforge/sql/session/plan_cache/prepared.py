@@ -85,11 +85,11 @@ class Prepared:
 
     def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
         """Return a copy of this statement for one execution, with the plan for the partitions that `values` select."""
-        made = self.for_statement(self.statement, self.constants)
-        made.parameter_types, made.gathered, made.origin = self.parameter_types, self.gathered, self.origin
-        made.executable, made.dependencies, made.locks, made.known_route = plan
-        made.outline, made.is_chosen, made.chosen_for = None, True, values
-        return made
+        chosen = self.for_statement(self.statement, self.constants)
+        chosen.parameter_types, chosen.gathered, chosen.origin = self.parameter_types, self.gathered, self.origin
+        chosen.executable, chosen.dependencies, chosen.locks, chosen.known_route = plan
+        chosen.outline, chosen.is_chosen, chosen.chosen_for = None, True, values
+        return chosen
 
     def route(self) -> Route:
         """Return the state that is needed to send this plan to a shard's leader for execution."""
@@ -110,10 +110,10 @@ class Prepared:
             return self.constants
         if self.gathered is None:
             return params
-        made = [params[int(index)] for index in self.gathered.values]
-        for place, members in self.gathered.lists:
-            made[place] = Array([params[int(index)] for index in members])
-        return [*params, *made]
+        plan_args = [params[int(index)] for index in self.gathered.values]
+        for position, members in self.gathered.lists:
+            plan_args[position] = Array([params[int(index)] for index in members])
+        return [*params, *plan_args]
 
     def for_statement(self, statement: Statement, constants: tuple[Any, ...] | None) -> Prepared:
         """Return another statement that shares this plan. This is a hot path, where `replace` would be too slow."""

@@ -35,7 +35,7 @@ FREE_DECLINES: Final = 2
 """The first two consecutive declines cause no backoff: the leader may have had to plan, or a key was locked."""
 DECLINES_MAX: Final = 12
 """At this many consecutive declines the backoff stops growing, and about one statement in a thousand is routed."""
-_ALWAYS_SENT: Final = frozenset(
+_ALWAYS_ENCODABLE: Final = frozenset(
     {oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.FLOAT4, oids.FLOAT8, oids.NUMERIC}
     | {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.BYTEA, oids.UUID, oids.JSON, oids.JSONB, oids.INET}
     | {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL}
@@ -79,13 +79,13 @@ class Signature:
         self.number: bytes = fingerprint.digest
         self._places: list[int] = sorted(fingerprint.parameters)
         # Lists passed as arrays are indexed from the end.
-        self._width = 1 + max([0, *[abs(place) for place in self._places]])
-        self._codec = _codec_of([fingerprint.parameters[place] for place in self._places])
+        self._width = 1 + max([0, *[abs(index) for index in self._places]])
+        self._codec = _codec_of([fingerprint.parameters[index] for index in self._places])
 
     def encode(self, params: Sequence[Any]) -> bytes | None:
         """Encode the parameters. Returns None if they are too large, or an in-process caller passed a wrong type."""
         try:
-            data: bytes = self._codec.encode([params[place] for place in self._places])
+            data: bytes = self._codec.encode([params[index] for index in self._places])
         except struct.error, OverflowError:
             return None
         return data if len(data) <= REQUEST_BYTES_MAX else None
@@ -94,8 +94,8 @@ class Signature:
         """Decode the parameters into their original positions."""
         params: list[Any] = [None] * self._width
         values: Row = self._codec.decode(data)
-        for number, place in enumerate(self._places):
-            params[place] = values[number]
+        for number, index in enumerate(self._places):
+            params[index] = values[number]
         return params
 
 
@@ -106,11 +106,11 @@ class Route:
         self._executable = executable
         self._scope = scope
         self._types = [column.type for column in executable.plan.columns or ()]
-        self.is_always_sent = all(_is_always_sent(element_of(oid) or oid) for oid in self._types)
+        self.is_always_sent = all(_is_always_encodable(element_of(oid) or oid) for oid in self._types)
         """Whether sending a result row to a UTF-8 client can never fail."""
         self._prefix: Function | None = None if executable.short_query is None else confinement_of(executable.plan.root)
         self._backoffs: dict[int, Backoff] = {}
-        self._is_signed = False
+        self._signature_computed = False
         self._signature: Signature | None = None
         self._results: RowCodec | None = None
         self._packing: Packing | None = None
@@ -132,8 +132,8 @@ class Route:
 
     def signature(self) -> Signature | None:
         """Return the signature, or None if the plan cannot be routed. Computed lazily: a single process needs none."""
-        if not self._is_signed:
-            self._signature, self._is_signed = self._make_signature(), True
+        if not self._signature_computed:
+            self._signature, self._signature_computed = self._make_signature(), True
         return self._signature
 
     def _make_signature(self) -> Signature | None:
@@ -184,5 +184,5 @@ def _codec_of(types: list[int]) -> RowCodec:
     return RowCodec([tuple(enumerate(types, 1))])
 
 
-def _is_always_sent(oid: int) -> bool:
-    return oid in _ALWAYS_SENT or oid in ENUM_OIDS
+def _is_always_encodable(oid: int) -> bool:
+    return oid in _ALWAYS_ENCODABLE or oid in ENUM_OIDS

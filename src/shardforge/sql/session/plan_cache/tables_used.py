@@ -59,7 +59,7 @@ def tables_used(
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
             opened.append(part.table)
             kept = changed.get(part.table.id)
-            uses += _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
+            uses += _locks_for_write(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
     for need in needs:  # views and partitioned tables have been expanded, and appear only in the privileges
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
@@ -74,7 +74,7 @@ def tables_used(
 
 def used_by_partition(partition: Table, catalog: CatalogSnapshot, *, updates: bool) -> tuple[TableUse, ...]:
     """Return the locks that an INSERT needs for one more partition. `updates` means ON CONFLICT DO UPDATE."""
-    return strongest(_related(partition, catalog, {}, loses_keys=updates))
+    return strongest(_locks_for_write(partition, catalog, {}, loses_keys=updates))
 
 
 def strongest(uses: Sequence[tuple[Table | View, TableLockMode]]) -> tuple[TableUse, ...]:
@@ -99,7 +99,7 @@ def reads_rows(bound: tree.BoundStatement, parts: Sequence[object]) -> bool:
     )
 
 
-def _related(
+def _locks_for_write(
     table: Table, catalog: CatalogSnapshot, kept: Kept | None, *, loses_keys: bool
 ) -> list[tuple[Table | View, TableLockMode]]:
     """Return the tables that a write may modify, plus, in ROW SHARE mode, those that only foreign key checks read.
@@ -108,14 +108,14 @@ def _related(
     remain after pruning. The statement itself writes only to those, but a foreign key action such as CASCADE can write
     to any partition. `loses_keys` means that the statement can remove referenced keys, and so can trigger such actions.
     """
-    waiting = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
+    pending = [member for member, _ in members(catalog, table)] if is_whole(table) else [table]
     written: dict[int, Table] = {}
-    while waiting:
-        changed = waiting.pop()
+    while pending:
+        changed = pending.pop()
         written[changed.id] = changed
-        waiting += partitions_in_order(catalog, changed, kept) if changed.partitioning else ()
+        pending += partitions_in_order(catalog, changed, kept) if changed.partitioning else ()
     checked: list[Table | None] = []
-    for source, is_written in _referring(list(written.values()), catalog) if loses_keys else []:
+    for source, is_written in _referencing_tables(list(written.values()), catalog) if loses_keys else []:
         if is_written:
             written.setdefault(source.id, source)
         else:
@@ -126,16 +126,16 @@ def _related(
     return uses
 
 
-def _referring(changed: Sequence[Table], catalog: CatalogSnapshot) -> list[tuple[Table, bool]]:
+def _referencing_tables(changed: Sequence[Table], catalog: CatalogSnapshot) -> list[tuple[Table, bool]]:
     """Return the tables that may transitively reference removed keys, each with whether an action writes to it.
 
     A foreign key to a partitioned table also references the rows of its partitions.
     """
     found: list[tuple[Table, bool]] = []
-    waiting = list(changed)
+    pending = list(changed)
     followed: set[int] = set()
-    while waiting:
-        for target in lineage(catalog, waiting.pop()):
+    while pending:
+        for target in lineage(catalog, pending.pop()):
             if target.id in followed:
                 break
             followed.add(target.id)
@@ -145,5 +145,5 @@ def _referring(changed: Sequence[Table], catalog: CatalogSnapshot) -> list[tuple
                 parts = list(with_partitions(catalog, source))
                 found += [(part, is_written) for part in parts]
                 if is_written:
-                    waiting += parts
+                    pending += parts
     return found

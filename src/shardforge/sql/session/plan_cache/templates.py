@@ -77,7 +77,7 @@ class TemplatePlan:
         return None if constants is None else self.prepared.for_statement(statement, tuple(constants))
 
     def _constants(self, lifted: Lifted, settings: Any) -> list[Any] | None:
-        made: list[Any] = list(lifted.values)
+        constants: list[Any] = list(lifted.values)
         lists: dict[int, Any] = dict(lifted.lists)
         for conversion in self.conversions:
             index = conversion.index
@@ -85,25 +85,25 @@ class TemplatePlan:
                 lists[index] = conversion.apply_to_all(lists[index], settings)
                 if lists[index] is None:
                     return None
-            elif depends_on_now(conversion.type, made[index]):
+            elif depends_on_now(conversion.type, constants[index]):
                 return None
             else:
-                made[index] = conversion.apply(made[index], settings)
-        for place, members in lists.items():
-            made[place] = Array(list(members))
+                constants[index] = conversion.apply(constants[index], settings)
+        for position, members in lists.items():
+            constants[position] = Array(list(members))
         if self.derived:
-            given = _Given(made)
-            made += [function((), given) for function in self.derived]
-        return made
+            given = _Given(constants)
+            constants += [function((), given) for function in self.derived]
+        return constants
 
     def _with_parameters(self, statement: Statement, declared: tuple[int, ...], lifted: Lifted) -> Prepared:
-        made = self.prepared.for_statement(statement, None)
-        types: dict[Any, int] = dict(zip(lifted.values, made.parameter_types, strict=True))
-        for place, members in lifted.lists:
-            types.update(dict.fromkeys(members, made.parameter_types[place]))
-        made.parameter_types = tuple([types[index] for index in range(len(types))])
-        made.declared_types, made.gathered = declared, lifted
-        return made
+        prepared = self.prepared.for_statement(statement, None)
+        types: dict[Any, int] = dict(zip(lifted.values, prepared.parameter_types, strict=True))
+        for position, members in lifted.lists:
+            types.update(dict.fromkeys(members, prepared.parameter_types[position]))
+        prepared.parameter_types = tuple([types[index] for index in range(len(types))])
+        prepared.declared_types, prepared.gathered = declared, lifted
+        return prepared
 
 
 @dataclass(slots=True)
@@ -145,9 +145,9 @@ class TemplatePlans:
 
     def with_only(self, lifted: Lifted, plan: TemplatePlan) -> TemplatePlans:
         """Return a copy of this form that contains only one plan."""
-        made = TemplatePlans(self.kept, plan.prepared.dependencies, self.limits)
-        made.add(lifted, plan)
-        return made
+        form = TemplatePlans(self.kept, plan.prepared.dependencies, self.limits)
+        form.add(lifted, plan)
+        return form
 
     def add_copy(self, model: TemplatePlans, copy: Prepared, oids: dict[int, int]) -> TemplatePlan:
         """Cache a copy of another form's only plan. It serves the same values, with its types remapped by `oids`."""

@@ -25,7 +25,7 @@ def with_arrays(bound: Any, lifted: Lifted, catalog: CatalogSnapshot) -> Any:
     if not lifted.lists:
         return bound
     parts = list(walk.nodes(bound))
-    lengths = {place: len(members) for place, members in lifted.lists}
+    lengths = {position: len(members) for position, members in lifted.lists}
     arrays: dict[int, tree.Param] = {}
     for part in parts:
         if not isinstance(part, tree.ScalarArrayOp):
@@ -39,8 +39,8 @@ def with_arrays(bound: Any, lifted: Lifted, catalog: CatalogSnapshot) -> Any:
         if first in lengths and second == first + 1 and not _may_match_index(part.left, parts, catalog):
             arrays[id(array)] = tree.Param(first, array.type, array.typmod, lengths[first])
     general = walk.replaced(bound, arrays)
-    places = {place + offset for place in lengths for offset in (0, 1)}
-    left = [part for part in walk.nodes(general) if isinstance(part, tree.Param) and part.index in places]
+    positions = {position + offset for position in lengths for offset in (0, 1)}
+    left = [part for part in walk.nodes(general) if isinstance(part, tree.Param) and part.index in positions]
     return general if {part.index for part in left} == lengths.keys() and all(part.expected for part in left) else None
 
 

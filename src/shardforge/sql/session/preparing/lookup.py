@@ -19,8 +19,8 @@ from typing import Final
 from shardforge.scheduler.yielding import takes_long
 from shardforge.sql.parse.constants import LITERALS_MAX, Value, lift, trimmed
 from shardforge.sql.parse.list_lengths import Lifted, gathered, gathered_parameters, padded
-from shardforge.sql.parse.literal_rows import is_long_change, marked
-from shardforge.sql.parse.repetitions import with_usual_counts
+from shardforge.sql.parse.literal_rows import marked, may_be_long_dml
+from shardforge.sql.parse.repetitions import with_padded_runs
 from shardforge.sql.parse.statements import LONG_TEXT, Statement
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -50,30 +50,30 @@ class Request:
 
         That requires parsing a shortened text, which is impossible when only a `part` of the text is planned.
         """
-        self._is_read = False
+        self._is_lifted = False
         self._found: tuple[str, tuple[Value, ...]] | None = None
 
-    def _significant(self) -> str:
+    def _key_text(self) -> str:
         """Return the text as it appears in keys: trimmed, and for a part, without the cursor name."""
         text = trimmed(self.text)
         return _CURSOR_NAME.sub("DECLARE", text) if self.part else text
 
     def text_key(self, scope: object) -> tuple[object, ...]:
         """Return the key for a plan that contains the statement's own literals."""
-        return self._significant(), self.types, self.part, scope
+        return self._key_text(), self.types, self.part, scope
 
     def lifted(self, session: SessionState, scope: object) -> Lifted | None:
         """Return the statement's template and values, or None if it cannot share a plan across values."""
-        text = self._significant()
+        text = self._key_text()
         if self.gathers and "$1" in text:
             listed = gathered_parameters(text, self.types)
             if listed is not None:
-                return None if self._is_refused(session, listed, scope) else listed
+                return None if self._is_unshareable(session, listed, scope) else listed
         found = self._literals(text) if self.lifts else None
         if found is None:
             return None
         lifted = gathered(found[0], found[1]) if self.gathers else Lifted(found[0], found[1])
-        if lifted.lists and self._is_refused(session, lifted, scope):
+        if lifted.lists and self._is_unshareable(session, lifted, scope):
             return self.with_padded_lists()
         return lifted
 
@@ -82,7 +82,7 @@ class Request:
 
         Each list element remains a separate literal, and the lists are padded so that similar lengths share a template.
         """
-        found = self._literals(self._significant())
+        found = self._literals(self._key_text())
         if found is None or len(found[1]) > LITERALS_MAX:
             return None
         template, values = padded(found[0], found[1])
@@ -90,20 +90,20 @@ class Request:
 
     def _literals(self, text: str) -> tuple[str, tuple[Value, ...]] | None:
         """Return the template and values, with all list elements. Cached, because a miss needs them three times."""
-        if not self._is_read:
+        if not self._is_lifted:
             found = lift(text)
-            self._found = with_usual_counts(found[0], found[1]) if found is not None and self.gathers else found
-            self._is_read = True
+            self._found = with_padded_runs(found[0], found[1]) if found is not None and self.gathers else found
+            self._is_lifted = True
         return self._found
 
-    def _is_refused(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
+    def _is_unshareable(self, session: SessionState, lifted: Lifted, scope: object) -> bool:
         """Whether an earlier statement has shown that this template cannot have a shared plan."""
         form = session.instance.plans.forms.get(self.template_key(lifted, scope))
         return form is not None and form.kept is None and session.holds(form.dependencies)
 
     def template_key(self, lifted: Lifted, scope: object) -> tuple[object, ...]:
         """Return the key under which the template's `TemplatePlans` is stored."""
-        return lifted.template, tuple([place for place, _ in lifted.lists]), lifted.types, self.part, scope
+        return lifted.template, tuple([position for position, _ in lifted.lists]), lifted.types, self.part, scope
 
 
 def find(session: SessionState, request: Request) -> Prepared | None:
@@ -146,11 +146,11 @@ def _find_command(session: SessionState, request: Request) -> Prepared | None:
     if command is None and not request.types:
         command = named_commands.find(session, request.text)
         if command is not None:
-            keep_command(session, request, command)  # some drivers reuse savepoint or cursor names
+            cache_command(session, request, command)  # some drivers reuse savepoint or cursor names
     return command
 
 
-def keep_command(session: SessionState, request: Request, prepared: Prepared) -> None:
+def cache_command(session: SessionState, request: Request, prepared: Prepared) -> None:
     """Cache a short command under its text, unless its meaning depends on the session."""
     if prepared.kind in _COMMANDS:
         session.instance.plans.commands.put((request.text, request.types, session.database), prepared)
@@ -165,7 +165,7 @@ def _find_in(session: SessionState, request: Request, scope: object) -> Prepared
         return known if known.text in text else known.for_statement(Statement(known.node, text), None)
     if request.lifts and len(text) > LONG_TEXT:
         takes_long()  # move to a task now, or the long text would be scanned twice
-    if request.lifts and is_long_change(text):
+    if request.lifts and may_be_long_dml(text):
         short = marked(text)
         if short is not None and short.has_values:
             return values_plans.find(session, text, short, scope)

@@ -167,13 +167,13 @@ class Parameterization:
                 bound = bind_statement(node, environment)
             except DatabaseError:
                 return None
-            wrong = (
+            must_keep = (
                 (environment.kept_literals or set())
                 | needed_literals(bound, environment.catalog)
                 | deciding_literals(bound)
             )
-            if wrong:
-                kept |= wrong
+            if must_keep:
+                kept |= must_keep
                 continue
             conversions = self._conversions(environment, negative)
             found = compare(exact, bound, self._parameters(conversions))
@@ -207,10 +207,10 @@ class Parameterization:
         return tuple(found)
 
     def _parameters(self, conversions: tuple[Conversion, ...]) -> list[Any]:
-        made: list[Any] = list(self.values)
+        params: list[Any] = list(self.values)
         for conversion in conversions:
-            made[conversion.index] = conversion.apply(made[conversion.index], self.settings)
-        return made
+            params[conversion.index] = conversion.apply(params[conversion.index], self.settings)
+        return params
 
     def _plan(
         self,
@@ -223,14 +223,14 @@ class Parameterization:
         if walk.is_volatile(bound) and walk.has(bound, *_MATCHING):
             return None
         without_tree: Node = {next(iter(self.statement.node)): {}}
-        listed = {place + offset for place, _ in self.lifted.lists for offset in (0, 1)}
+        listed = {position + offset for position, _ in self.lifted.lists for offset in (0, 1)}
         if listed:
             derived = tuple([one for one in derived if listed.isdisjoint(_parameters_in(one))])
-        general = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted, environment.catalog)
-        if general is None:
+        generic = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted, environment.catalog)
+        if generic is None:
             return None
         try:
-            prepared = planned(Statement(without_tree, ""), general, environment, self.settings)
+            prepared = planned(Statement(without_tree, ""), generic, environment, self.settings)
             functions = tuple([compile_expression(expression, {}) for expression in derived])
         except DatabaseError:
             return None

@@ -34,7 +34,7 @@ PLANNING_FACTOR: Final = 32
 """Planning one partition costs about as much as locking and skipping this many in a plan for all partitions."""
 
 
-def known_plan(session: SessionState, prepared: Prepared, values: Sequence[Any]) -> Prepared | None:
+def cached_plan(session: SessionState, prepared: Prepared, values: Sequence[Any]) -> Prepared | None:
     """Return the statement with the cached plan for these values, if any. The caller must still admit it."""
     outline = prepared.outline
     assert outline is not None, "called only for outlines"
@@ -78,9 +78,9 @@ def _find(
 ) -> tuple[PartitionPlan | None, Chosen | None]:
     """Return the cached plan, if any, and the partitions that it should cover, where None means all."""
     chosen = _choose(session, outline, catalog, values)
-    wanted = None if outline.combinations >= COMBINATIONS_MAX and _is_large_share(catalog, chosen) else chosen
-    found = session.instance.plans.partitions.get(outline, _key(wanted))
-    return found if found is not None and session.holds(found.dependencies) else None, wanted
+    covered = None if outline.combinations >= COMBINATIONS_MAX and _is_large_share(catalog, chosen) else chosen
+    found = session.instance.plans.partitions.get(outline, _key(covered))
+    return found if found is not None and session.holds(found.dependencies) else None, covered
 
 
 def _levels(chosen: Chosen) -> list[tuple[int, frozenset[int]]]:
@@ -117,8 +117,8 @@ def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, c
     recording.dependencies.include(prepared.dependencies)
     bound = with_partitions_read(prepared.outline.bound, recording, chosen)
     changed = {} if chosen is None else chosen.changed
-    made = plan(bound, recording, replica=settings.replica, off=settings.planner_off, changed=changed)
-    executable = Executable(made, packed=prepared.variables is None, fast_paths=settings.fast_paths)
+    new_plan = plan(bound, recording, replica=settings.replica, off=settings.planner_off, changed=changed)
+    executable = Executable(new_plan, packed=prepared.variables is None, fast_paths=settings.fast_paths)
     locks = tables_used(list(walk.nodes(bound)), recording, prepared.needs, changed)
     session.instance.telemetry.planned("partitions", (clock.monotonic_ns() - began_ns) / 1e9)
     return PartitionPlan(executable, recording.dependencies, locks, Route(executable, scope))

@@ -19,7 +19,7 @@ from shardforge.sql.bind import BindEnvironment, bind_statement
 from shardforge.sql.bind.definitions import parsed, parsed_expression, relation_of, relations_read, stored_definition
 from shardforge.sql.bind.dml.current_names import with_current_names
 from shardforge.sql.bind.dml.returning import row_aliases
-from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
+from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, updatable_base
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Table, View
@@ -78,7 +78,7 @@ class _Rewriting:
     def __init__(self, ruled: Ruled, node: Node, environment: BindEnvironment) -> None:
         self._relation, self._event, self._rules, self._views = ruled
         for view in self._views:
-            written_below(environment.catalog, view, _WORDS[self._event])
+            updatable_base(environment.catalog, view, _WORDS[self._event])
         self._environment = environment
         node = {
             kind: with_current_names(environment.catalog, environment.search_path, one) for kind, one in node.items()
@@ -109,7 +109,7 @@ class _Rewriting:
 
     def _bind_returning(self) -> None:
         """Bind RETURNING in the same way. Raises: 0A000 if it refers to OLD or NEW."""
-        query = self._rows.asked_back()
+        query = self._rows.returning_query()
         if query is None:
             return
         try:
@@ -137,50 +137,50 @@ class _Rewriting:
             action = with_typed_values(self._environment.catalog, self._environment.search_path, action)
             once = self._rows.single if self._event == INSERT else not self._rows.has_conditions
             rows = None if once and not conditions and not names_rows(action) else self._rows.rows()
-            ((kind, made),) = joined(action, rows, conditions).items()
-            found.append({kind: made if kind == "NotifyStmt" else self._rows.with_ctes(made)})
+            ((kind, body),) = joined(action, rows, conditions).items()
+            found.append({kind: body if kind == "NotifyStmt" else self._rows.with_ctes(body)})
         return found
 
     def original(self) -> Node | None:
         """Return the original statement without the rows that INSTEAD rules handle, or None if it is replaced."""
         if any(rule.replaces for rule in self._rules):
             return None
-        taken = [rule for rule in self._rules if rule.instead and rule.condition is not None]
-        if not taken:
+        conditional_instead = [rule for rule in self._rules if rule.instead and rule.condition is not None]
+        if not conditional_instead:
             return without_rules(self._node, self._relation)
         if isinstance(self._relation, View) and not self._relation.fires_instead(self._event):
             reason = "Views with conditional DO INSTEAD rules are not automatically updatable."
             raise refusal(self._relation, _WORDS[self._event], reason)
         value = of_rows if self._event == INSERT else self._rows.value
-        left = [
+        not_handled = [
             {"BooleanTest": {"arg": one, "booltesttype": "IS_NOT_TRUE"}}
-            for rule in taken
+            for rule in conditional_instead
             for one in self._conditions(rule, value)
         ]
         if self._event != INSERT:
             given = [self.inner["whereClause"]] if "whereClause" in self.inner else []
-            parts = [*given, *left]
+            parts = [*given, *not_handled]
             where = parts[0] if len(parts) == 1 else {"BoolExpr": {"boolop": "AND_EXPR", "args": parts}}
             limited = {**self.inner, "relation": self._rows.range_var(), "whereClause": where}
             return without_rules({self.kind: limited}, self._relation)
         names = self._rows.writable()
-        values = [target(of_rows("new", own), name) for name, own in names.items()]
-        source = select(values, [subquery(self._rows.rows(), ROWS)], left)
+        values = [target(of_rows("new", column), name) for name, column in names.items()]
+        source = select(values, [subquery(self._rows.rows(), ROWS)], not_handled)
         cols = [{"ResTarget": {"name": name}} for name in names]
-        kept = {**self.inner, "cols": cols, "selectStmt": {"SelectStmt": source}}
-        return without_rules({self.kind: {**kept, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
+        insert = {**self.inner, "cols": cols, "selectStmt": {"SelectStmt": source}}
+        return without_rules({self.kind: {**insert, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)
 
     def returning(self, action: Node, *, answers: bool) -> Node:
         """Give an action the statement's RETURNING if its rule supplies the result (`answers`), or else remove
         RETURNING.
         """
         ((kind, inner),) = action.items()
-        wanted = self.inner.get("returningClause")
+        clause = self.inner.get("returningClause")
         if "returningClause" not in inner:
             return action
-        if wanted is None or not answers:
+        if clause is None or not answers:
             return {kind: {key: value for key, value in inner.items() if key != "returningClause"}}
-        return {kind: {**inner, "returningClause": {"exprs": self._rows.returned(wanted["exprs"], inner)}}}
+        return {kind: {**inner, "returningClause": {"exprs": self._rows.returned(clause["exprs"], inner)}}}
 
     def answers(self) -> Rule | None:
         """Return the rule that supplies RETURNING. Raises: 0A000 if the statement has RETURNING and no rule does."""
@@ -214,23 +214,23 @@ def prepare(
     needs = rewriting.bind_own()
     types = [oid or 0 for oid in environment.parameter_types]
     original = rewriting.original()
-    takes_over = any(rule.instead for rule in rules)
-    answering = rewriting.answers() if takes_over else None
+    has_instead = any(rule.instead for rule in rules)
+    returning_rule = rewriting.answers() if has_instead else None
     steps: list[Step] = []
     for rule in rules:
         for action in rewriting.actions(rule):
             kind = next(iter(action))
             if original is None:
-                action = rewriting.returning(action, answers=rule is answering)
+                action = rewriting.returning(action, answers=rule is returning_rule)
             counts = original is None and rule.instead and kind == rewriting.kind
             steps.append(Step(_as_owner(make(action, types, inside), relation, rule), counts))
     if "withClause" in rewriting.inner and len(steps) + (original is not None) > 1:
         message = "WITH cannot be used in a query that is rewritten by rules into multiple queries"
         raise QueryError(message, "0A000")
     if original is not None:
-        itself = Step(make(original, types, inside), counts=True)
-        steps = [itself, *steps] if event == INSERT else [*steps, itself]
-        return tuple(steps), needs, itself.prepared.columns
+        original_step = Step(make(original, types, inside), counts=True)
+        steps = [original_step, *steps] if event == INSERT else [*steps, original_step]
+        return tuple(steps), needs, original_step.prepared.columns
     columns = next((step.prepared.columns for step in steps if step.counts and step.prepared.columns), None)
     return tuple(steps), needs, columns
 

@@ -25,7 +25,7 @@ from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX, SHARED_TEX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing import named_commands, parameterize, tenant_plans, values_plans
-from shardforge.sql.session.preparing.lookup import Request, find, keep_command
+from shardforge.sql.session.preparing.lookup import Request, cache_command, find
 from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
 from shardforge.sql.session.settings.names import NameScope
@@ -76,7 +76,7 @@ def prepare_unshared(
         recording.dependencies.complete = is_planned(statement.node)  # lookups for a command's columns went unrecorded
         return prepare_statement(statement, types, recording, session.settings, path, columns, variables)
 
-    prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
+    prepared = _plan_and_count(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
     query = carried_query(statement.node)
     is_copy = prepared.kind == "copystmt"  # COPY has only the parameters that the client declared
     if query is not None and "$" in statement.text and "ExecuteStmt" not in query and (types or not is_copy):
@@ -103,7 +103,7 @@ def _prepare_missing(session: SessionState, request: Request, statement: Stateme
     if not cache.size_max or len(text) > SHARED_TEXT_MAX or not is_planned(statement.node):
         prepared = session.runner.prepare_parsed(statement, request.types)
         if len(text) <= COMMAND_TEXT_MAX:
-            keep_command(session, request, prepared)
+            cache_command(session, request, prepared)
             if not request.types:
                 named_commands.keep(session, text, prepared)
         return prepared
@@ -129,8 +129,8 @@ def _plan_once(session: SessionState, request: Request, statement: Statement, *,
     """
 
     def names() -> NameScope:
-        own = session.names()
-        return (own.shared or own) if shared else own
+        session_names = session.names()
+        return (session_names.shared or session_names) if shared else session_names
 
     cache = session.instance.plans
     key, reason = _miss(session, request, statement, names().scope)
@@ -138,15 +138,15 @@ def _plan_once(session: SessionState, request: Request, statement: Statement, *,
         wait_here(cache.under_way[key].wait())
         if known := find(session, request):
             return known
-    made = cache.under_way[key] = Signal()
+    done = cache.under_way[key] = Signal()
     try:
-        return _counted(
+        return _plan_and_count(
             session, names(), session.catalog, reason, partial(_plan_and_store, session, request, statement)
         )
     finally:
-        if cache.under_way.get(key) is made:
+        if cache.under_way.get(key) is done:
             del cache.under_way[key]
-        made.send()
+        done.send()
 
 
 def _miss(session: SessionState, request: Request, statement: Statement, scope: object) -> tuple[object, str]:
@@ -189,7 +189,7 @@ def _has_long_values(statement: Statement) -> bool:
     return statement.marked is not None and statement.marked.has_values
 
 
-def _counted(
+def _plan_and_count(
     session: SessionState,
     names: NameScope,
     catalog: CatalogSnapshot,

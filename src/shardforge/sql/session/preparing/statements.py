@@ -15,7 +15,7 @@ from shardforge.sql.bind.effects import sees_writes
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn, Update
-from shardforge.sql.bind.typenames import type_below_domain
+from shardforge.sql.bind.typenames import domain_base_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import Executable
@@ -23,7 +23,7 @@ from shardforge.sql.execute.partition_choice import PartitionChoice, changes_of_
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
-from shardforge.sql.plan.partition_scans import Reading, numbered, spread_scans, with_partitions_read
+from shardforge.sql.plan.partition_scans import Reading, numbered, unexpanded_scans, with_partitions_read
 from shardforge.sql.plan.planner import INLINE_FUNCTIONS, switched_off
 from shardforge.sql.routines.inlining import calls_sql, inline_functions
 from shardforge.sql.routines.stamps import with_stamps
@@ -41,7 +41,7 @@ PLANNABLE = {
     "DeleteStmt": "delete",
     "MergeStmt": "merge",
 }
-_CARRIERS = {"CopyStmt", "DeclareCursorStmt", "ExplainStmt", "CreateTableAsStmt"}
+_QUERY_WRAPPERS = {"CopyStmt", "DeclareCursorStmt", "ExplainStmt", "CreateTableAsStmt"}
 UNKNOWN_TYPES = (0, 705)
 TEXT = 25
 
@@ -69,7 +69,7 @@ def prepare_statement(
     """
     kind = kind_of(statement.node)
     declared = tuple(declared_types)
-    types, domains = _below_domains(declared, catalog)
+    types, domains = _base_types(declared, catalog)
     if not is_planned(statement.node):
         return Prepared(
             statement,
@@ -156,7 +156,7 @@ def planned(
     changed: dict[int, Kept] = {change.table.id: {} for change in changes_of_partitioned(parts)}
     make = partial(plan, catalog=catalog, replica=settings.replica, off=settings.planner_off)
     outline = None
-    if changed or spread_scans(parts):
+    if changed or unexpanded_scans(parts):
         readings: list[Reading] = []
         bound = numbered(bound)
         plan_ = make(bound, changed=changed, readings=readings)
@@ -200,16 +200,16 @@ def _recording(environment: BindEnvironment) -> RecordingCatalog:
     return environment.catalog
 
 
-def _below_domains(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:
+def _base_types(declared: Sequence[int], catalog: CatalogSnapshot) -> tuple[list[int], dict[int, int]]:
     """Return the declared types with domains replaced by their base types, and the domains by position."""
     domains = {n: oid for n, oid in enumerate(declared) if oid in DOMAIN_OIDS}
-    below = [
-        type_below_domain(catalog, oid, "", array=False).oid
+    base_types = [
+        domain_base_type(catalog, oid, "", array=False).oid
         if n in domains and catalog.domain_by_id(oid & ~1) is not None
         else oid
         for n, oid in enumerate(declared)
     ]
-    return below, domains
+    return base_types, domains
 
 
 def is_planned(node: dict[str, Any]) -> bool:
@@ -245,7 +245,7 @@ def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
     name, inner = next(iter(node.items()))
     if name == "SelectStmt" and "intoClause" in inner:
         return {name: {key: value for key, value in inner.items() if key != "intoClause"}}
-    query: dict[str, Any] | None = inner.get("query") if name in _CARRIERS else constraints_to_revalidate(node)
+    query: dict[str, Any] | None = inner.get("query") if name in _QUERY_WRAPPERS else constraints_to_revalidate(node)
     return query
 
 

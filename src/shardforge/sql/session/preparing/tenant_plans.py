@@ -56,7 +56,7 @@ def _family(key: tuple[object, ...], names: NameScope, settings: tuple[str, ...]
     return _Family((pieces, *key[1:-1], names.catalog.database.id, path, without_tenant(settings)), qualifier, pieces)
 
 
-def _names_for_all(session: SessionState) -> NameScope | None:
+def _shareable_scope(session: SessionState) -> NameScope | None:
     names = session.names()
     return names.shared or (None if any(name.startswith(TEMPORARY_PREFIX) for name in names.path) else names)
 
@@ -65,7 +65,7 @@ def offer(
     session: SessionState, key: tuple[object, ...], text: str, prepared: Prepared, form: TemplatePlans | None = None
 ) -> None:
     """Publish the plan just cached under `key` as a model. For a template's plan, `form` contains only that plan."""
-    names, executable = _names_for_all(session), prepared.executable
+    names, executable = _shareable_scope(session), prepared.executable
     if names is None or executable is None or executable.plan.failure is not None or len(text) > TEXT_MAX:
         return
     if prepared.outline is not None:
@@ -74,7 +74,7 @@ def offer(
         return  # the policies computed below must be those that it was bound with
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
     for known in models.of(family.key):
-        if _is_own(known, family, names) and not session.is_fresh(known.prepared):
+        if _is_same_tenant(known, family, names) and not session.is_fresh(known.prepared):
             models.drop(known)
     policies = _policies(session, names.catalog, prepared.dependencies)
     models.put(family.key, Model(prepared, form, text, names.path, family.qualifier, family.pieces, policies))
@@ -82,7 +82,7 @@ def offer(
 
 def find_for_text(session: SessionState, key_in: Callable[[object], tuple[object, ...]]) -> Prepared | None:
     """Return the tenant's copy of a plan that contains the statement's literals. The copy has no text or tree."""
-    names, copies = _names_for_all(session), session.instance.plans.copies
+    names, copies = _shareable_scope(session), session.instance.plans.copies
     if names is None:
         return None
     key = key_in(names.scope)
@@ -100,7 +100,7 @@ def find_for_template(
     session: SessionState, key_in: Callable[[object], tuple[object, ...]], lifted: Lifted
 ) -> TemplatePlan | None:
     """Return the tenant's copy of a template's plan for these literals."""
-    names, copies = _names_for_all(session), session.instance.plans.copies
+    names, copies = _shareable_scope(session), session.instance.plans.copies
     if names is None:
         return None
     key = key_in(names.scope)
@@ -125,11 +125,11 @@ def _copy_of_any(
 ) -> _Copy | None:
     family, models = _family(key, names, session.settings.binding), session.instance.plans.models
     for model in models.of(family.key):
-        if _is_own(model, family, names):
+        if _is_same_tenant(model, family, names):
             continue
         if lifted is not None and (model.form is None or model.form.plan_for(lifted) is None):
             continue
-        schemas = _exchanged(model, family.qualifier, names.path)
+        schemas = _schema_substitution(model, family.qualifier, names.path)
         copy = None if schemas is None else _copy(session, names, model, *schemas)
         if copy is not None and session.is_fresh(copy.prepared):  # a temporary table may shadow one of its tables
             models.put(family.key, model)
@@ -142,19 +142,19 @@ def _copy_of_any(
     return None
 
 
-def _is_own(model: Model, family: _Family, names: NameScope) -> bool:
+def _is_same_tenant(model: Model, family: _Family, names: NameScope) -> bool:
     return model.qualifier == family.qualifier and model.prepared.dependencies.scope == names.scope
 
 
-def _exchanged(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str, str] | None:
+def _schema_substitution(model: Model, qualifier: str, path: tuple[str, ...]) -> tuple[str, str] | None:
     """Return the model's schema and the one that replaces it everywhere. Both are empty if only the roles differ."""
     pairs = {(model.qualifier, qualifier), *zip(model.path, path, strict=True)}
     changed = [pair for pair in pairs if pair[0] != pair[1]]
     if not changed:
         return "", ""
     old, new = changed[0]
-    is_one = len(changed) == 1 and (old, old) not in pairs and (new, new) not in pairs
-    return (old, new) if is_one else None
+    is_consistent = len(changed) == 1 and (old, old) not in pairs and (new, new) not in pairs
+    return (old, new) if is_consistent else None
 
 
 def _copy(session: SessionState, names: NameScope, model: Model, old: str, new: str) -> _Copy | None:

@@ -36,41 +36,41 @@ class Comparison:
 
 def compare(exact: Any, general: Any, params: Sequence[Any]) -> Comparison:
     """Compare the `exact` tree with the `general` one, whose parameters have the values `params`."""
-    made = Comparison(params)
-    made.equal = _compare(exact, general, made)
-    return made
+    comparison = Comparison(params)
+    comparison.equal = _compare(exact, general, comparison)
+    return comparison
 
 
-def _compare(exact: Any, general: Any, made: Comparison) -> bool:
+def _compare(exact: Any, general: Any, comparison: Comparison) -> bool:
     if exact is general:
         return True
     kind = type(exact)
     if kind in walk.ENDS and kind is type(general):
         return bool(exact == general)
     if isinstance(exact, tree.Const) and not isinstance(general, tree.Const):
-        if not _is_value(exact, general, made.params):
-            return _blame(general, made)
+        if not _is_value(exact, general, comparison.params):
+            return _record_mismatch(general, comparison)
         if not isinstance(general, tree.Param):
-            made.conversions[id(general)] = general
+            comparison.conversions[id(general)] = general
         return True
     if kind is not type(general):
-        return _blame(general, made)
+        return _record_mismatch(general, comparison)
     if kind is tuple:
-        return len(exact) == len(general) and all(map(_compare, exact, general, repeat(made)))
+        return len(exact) == len(general) and all(map(_compare, exact, general, repeat(comparison)))
     names = walk.field_names(kind)
     if names is None:
         return bool(exact == general)
     for name in names:
         one, other = getattr(exact, name), getattr(general, name)
-        if one is not other and not _compare(one, other, made):
+        if one is not other and not _compare(one, other, comparison):
             return False
     return True
 
 
-def _blame(general: Any, made: Comparison) -> bool:
+def _record_mismatch(general: Any, comparison: Comparison) -> bool:
     """Record the parameters below a node that has no counterpart. Returns False if there are none."""
     indexes = {node.index for node in walk.nodes(general) if isinstance(node, tree.Param)}
-    made.different |= indexes
+    comparison.different |= indexes
     return bool(indexes)
 
 

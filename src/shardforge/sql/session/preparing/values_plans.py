@@ -29,16 +29,16 @@ def key(marked: Marked, scope: object) -> tuple[object, ...] | None:
 
 def find(session: SessionState, text: str, marked: Marked, scope: object) -> Prepared | None:
     """Return the statement with an earlier statement's plan, if one is cached and can read these cells."""
-    cache, shared = session.instance.plans, key(marked, scope)
-    known = cache.plans.get(shared)
+    cache, plan_key = session.instance.plans, key(marked, scope)
+    known = cache.plans.get(plan_key)
     if known is None or not session.is_fresh(known):
-        if shared is None or not cache.models.has_other_tenants(scope):
+        if plan_key is None or not cache.models.has_other_tenants(scope):
             return None
-        known = tenant_plans.find_for_text(session, lambda own: (*shared[:-1], own))
+        known = tenant_plans.find_for_text(session, lambda tenant_scope: (*plan_key[:-1], tenant_scope))
         if known is None:
             return None
     lists = [found for found in marked.lists.values() if isinstance(found, LongValues)]
-    constants = tuple([reader.read(lists[place].cells, session.settings) for place, reader in known.cell_readers])
+    constants = tuple([reader.read(lists[position].cells, session.settings) for position, reader in known.cell_readers])
     if None in constants:
         return None
     return known.for_statement(Statement(known.node, text), constants)

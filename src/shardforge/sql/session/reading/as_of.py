@@ -52,10 +52,10 @@ def moment_of(settings: Settings, *, serves: bool) -> Callable[[Timeline, Timest
     return lambda timeline, _: timeline.timestamp_at(time_us)
 
 
-def _since_1970(moment: int, text: str) -> int:
-    if moment + UNIX_EPOCH_TO_2000_US <= 0:
+def _since_1970(timestamp_us: int, text: str) -> int:
+    if timestamp_us + UNIX_EPOCH_TO_2000_US <= 0:
         raise QueryError(f'{NAME} = "{text}" is before the database existed', "22023")
-    return min(moment + UNIX_EPOCH_TO_2000_US, INFINITY - 1)
+    return min(timestamp_us + UNIX_EPOCH_TO_2000_US, INFINITY - 1)
 
 
 def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepared, timestamp: Timestamp) -> None:
@@ -65,8 +65,8 @@ def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepar
     for oid, _, name in prepared.locks:
         table = catalog.table_by_id(oid)
         # A statement does not lock the intermediate levels between a partitioned table and its leaves.
-        below = [] if table is None else [one.id for one in with_partitions(catalog, table) if one.partitioning]
-        if any(store.redefined.get(one, 0) > timestamp for one in (oid, *below)):
+        intermediate = [] if table is None else [one.id for one in with_partitions(catalog, table) if one.partitioning]
+        if any(store.redefined.get(one, 0) > timestamp for one in (oid, *intermediate)):
             raise unsupported(f'reading table "{name}" as of a time before its definition changed')
 
 

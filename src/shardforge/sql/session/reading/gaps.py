@@ -42,7 +42,7 @@ class GapNotices:
         """Re-enable the one-time warning, because the session has a new client."""
         self._has_warned_of_losses = False
 
-    def pass_over(self, transaction: Transaction) -> None:
+    def allow_gaps(self, transaction: Transaction) -> None:
         """Let a transaction skip corrupt files. For the session's first such transaction, also warn of lost commits."""
         transaction.passes_gap = self._warn_of_gap
         if not self._has_warned_of_losses:
@@ -57,16 +57,16 @@ class GapNotices:
             start = gap.start if self._viewer().access is None else without_values(gap.start)
             self._notice("WARNING", "XX001", "some index entries could not be read", detail=f"From key {start.hex()}.")
             return
-        limits = [
+        bounds = [
             f"{word} {self._key_text(table, row)}"
             for word, row in (("after", gap.before), ("before", gap.after))
             if row is not None and row[0][: len(gap.start) // 2] == gap.start[: len(gap.start) // 2]
         ]
-        placed = ""
+        bucket_text = ""
         if gap.start[:1] == b"h":
-            placed = f" in hash bucket {int.from_bytes(gap.start[1:3])}"
-        where = " and ".join(limits) if limits else "their keys are unknown"
-        self._notice("WARNING", "XX001", f'rows of table "{table.name}" could not be read{placed}: {where}')
+            bucket_text = f" in hash bucket {int.from_bytes(gap.start[1:3])}"
+        where = " and ".join(bounds) if bounds else "their keys are unknown"
+        self._notice("WARNING", "XX001", f'rows of table "{table.name}" could not be read{bucket_text}: {where}')
 
     def _warn_of_losses(self) -> None:
         """Warn the client of lost definitions and commits, and list the rows of its database that lost changes."""
@@ -80,22 +80,22 @@ class GapNotices:
             is_named = replica.id in frozen and (frozen[replica.id].commits or lost)
             if replica.files.quarantine and not is_named:
                 self._notice("WARNING", "XX001", f"shard {replica.id} is quarantined: {replica.files.quarantine}")
-        for shard, why in frozen.items():
-            if not (why.commits and tables):
+        for shard, reason in frozen.items():
+            if not (reason.commits and tables):
                 continue
-            self._notice("WARNING", "XX001", f"the log of shard {shard} lost {why.commits}")
+            self._notice("WARNING", "XX001", f"the log of shard {shard} lost {reason.commits}")
             rows: dict[str, list[str]] = {}
-            for key, value in why.writes:
+            for key, value in reason.writes:
                 table = tables.get(table_of(key))
                 if table is not None:
                     with suppress(ValueError, IndexError, TypeError, DatabaseError):  # the row may be corrupt
                         shown = "a deleted row" if value is None else self._key_text(table, (key, value))
                         rows.setdefault(table.name, []).append(shown)
-            for name, some in rows.items():
+            for name, keys in rows.items():
                 self._notice(
                     "WARNING",
                     "XX001",
-                    f'rows of table "{name}" have lost changes: {", ".join(some)}',
+                    f'rows of table "{name}" have lost changes: {", ".join(keys)}',
                 )
 
     def _key_text(self, table: Table, row: Row) -> str:

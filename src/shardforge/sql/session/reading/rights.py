@@ -29,7 +29,7 @@ from shardforge.sql.catalog.privileges import Need, access_of, denied, rights_of
 from shardforge.sql.catalog.roles import may_become, memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
-_ASKS_FOR_ROLES: Final = re.compile(r"pg_has_role|has_\w+_privilege|pg_auth_members|pg_roles|_roles\b", re.IGNORECASE)
+_ROLE_LOOKUP: Final = re.compile(r"pg_has_role|has_\w+_privilege|pg_auth_members|pg_roles|_roles\b", re.IGNORECASE)
 """Matches the functions and catalog tables that reflect the current roles, regardless of the time being read."""
 
 
@@ -167,18 +167,18 @@ class _Comparison:
         if access is None:
             return
         access.check((need._replace(role=0),))
-        here, there = self._bound.relation_by_id(need.oid), self._other.relation_by_id(need.oid)
-        if not need.role and isinstance(here, Table | View) and isinstance(there, Table | View):
+        here, other_relation = self._bound.relation_by_id(need.oid), self._other.relation_by_id(need.oid)
+        if not need.role and isinstance(here, Table | View) and isinstance(other_relation, Table | View):
             # A stored query needs no USAGE, so require it only of a role that has it in the bound catalog.
             schema, own = self._bound.schema_by_id(here.schema_id), access_of(self._bound, self._bound.role_by_id(role))
             if schema is not None and (own is None or "U" in rights_of(schema, own.roles)):
-                access.check((Need("n", there.schema_id, "U"),))
+                access.check((Need("n", other_relation.schema_id, "U"),))
 
     def _require_view(self, view: View, need: Need, role: int) -> None:
         other = self._other.relation_by_id(view.id)
         if other is None and self._is_past and (view.owner == role or view.has_option("security_invoker")):
             return  # it confers no privileges, and no older policy can depend on it
-        if not isinstance(other, View) or _meaning(other) != _meaning(view):
+        if not isinstance(other, View) or _view_definition(other) != _view_definition(view):
             raise _differs(view, "Its definition or its owner has changed.")
         self._require_right(need, role)
         self._require_same_context(view, view)
@@ -189,8 +189,8 @@ class _Comparison:
             known = self._other.routines.get(routine.id)
             if known is None or _behavior(known.routine) != _behavior(routine):
                 raise _differs(routine, "Its definition or its owner has changed.")
-            own = access_of(self._bound, self._bound.role_by_id(caller))
-            if own is None or own.has(routine, "X"):  # a trigger calls it without that privilege
+            bound_access = access_of(self._bound, self._bound.role_by_id(caller))
+            if bound_access is None or bound_access.has(routine, "X"):  # a trigger calls it without that privilege
                 self._require_right(Need("f", routine.id, "X"), caller)
             self._require_same_routines(routine)
             self._require_same_roles(routine, routine.source)
@@ -236,10 +236,10 @@ class _Comparison:
                 raise _differs(guarded, f"It may depend on function {before.routine.name}, which has changed.")
 
     def _require_same_roles(self, guarded: Table | View | Routine, text: str) -> None:
-        here, there = self._bound.role_by_id(self._user.id), self._user
-        if here is None or here.name != there.name:
+        bound_user, other_user = self._bound.role_by_id(self._user.id), self._user
+        if bound_user is None or bound_user.name != other_user.name:
             raise _differs(guarded, "It may depend on the name of the user, which has changed.")
-        if _ASKS_FOR_ROLES.search(text) and _groups(self._bound, here) != _groups(self._other, there):
+        if _ROLE_LOOKUP.search(text) and _groups(self._bound, bound_user) != _groups(self._other, other_user):
             raise _differs(guarded, "It depends on the memberships of the user, which have changed.")
 
 
@@ -251,11 +251,11 @@ def _differs(found: Table | View | Routine, detail: str) -> QueryError:
 
 def _ancestors(catalog: CatalogSnapshot, table: Table) -> set[int]:
     found: set[int] = set()
-    waiting = [table]
-    while waiting:
-        one = waiting.pop()
+    pending = [table]
+    while pending:
+        one = pending.pop()
         parents = {*([one.bound.parent] if one.bound else ()), *(one.inheritance.parents if one.inheritance else ())}
-        waiting += filter(None, map(catalog.table_by_id, parents - found))
+        pending += filter(None, map(catalog.table_by_id, parents - found))
         found |= parents
     return found
 
@@ -264,7 +264,7 @@ def _groups(catalog: CatalogSnapshot, role: Role) -> tuple[frozenset[int], ...]:
     return memberships(catalog, role, inherited=True), memberships(catalog, role, inherited=False)
 
 
-def _meaning(view: View) -> tuple[object, ...]:
+def _view_definition(view: View) -> tuple[object, ...]:
     return view.query, view.bindings, view.owner, view.options
 
 
@@ -273,10 +273,10 @@ def _behavior(routine: Routine) -> tuple[object, ...]:
     return routine.name, routine.schema_id, code, routine.security_definer and routine.owner
 
 
-def _are_among(some: Sequence[Policy], others: Sequence[Policy]) -> bool:
-    """Whether every policy in `some` has the same USING condition as one of `others`."""
+def _are_among(policies: Sequence[Policy], others: Sequence[Policy]) -> bool:
+    """Whether every policy in `policies` has the same USING condition as one of `others`."""
     known = [_condition(policy) for policy in others]
-    return all(_condition(policy) in known for policy in some)
+    return all(_condition(policy) in known for policy in policies)
 
 
 def _condition(policy: Policy) -> tuple[object, ...]:

@@ -99,8 +99,8 @@ class StaleReading:
         """Whether the transaction's next statement reads at the same timestamp as its last one."""
         if not transaction.snapshot:
             return False
-        repeats = transaction.isolation is not Isolation.READ_COMMITTED
-        return repeats or any(one.open for one in self._streams)
+        is_repeatable = transaction.isolation is not Isolation.READ_COMMITTED
+        return is_repeatable or any(one.open for one in self._streams)
 
     def check(self, prepared: Prepared) -> None:
         """Raise 25006 for a statement that writes, and 57P03 if a standby's data is too old for the session."""
@@ -164,7 +164,7 @@ class StaleReading:
         newest = self._newest()
         if newest.defined <= (self._instance.catalog.position if self.schema is None else self._position_at_timestamp):
             return None
-        return newest.snapshot_of(self._catalog().database.id) or newest.of_roles()
+        return newest.snapshot_of(self._catalog().database.id) or newest.role_snapshot()
 
     def refusal(self, prepared: Prepared) -> QueryError | None:
         """Return the error for a statement that is allowed at its timestamp but not by the current privileges."""
@@ -195,7 +195,7 @@ class StaleReading:
             return prepared
         if self._keeps_timestamp(transaction):
             self.schema = self._catalog_at_timestamp
-            return self._allowed(refreshed(prepared))
+            return self._require_allowed(refreshed(prepared))
         transaction.begin_statement()
         self.schema = None
         if not self._instance.standby:  # a standby receives nothing newer, and `check` has checked the age
@@ -204,14 +204,14 @@ class StaleReading:
             if self.refusal(refreshed(prepared)) is not None:
                 await self._store.wait_ready(self._age_us_max(), self._newest().changed)
         # Nothing below actually suspends, so the timestamp and the catalog are consistent with each other.
-        prepared = self._allowed(refreshed(prepared))
+        prepared = self._require_allowed(refreshed(prepared))
         await transaction.read_timestamp()
         self._catalog_at_timestamp, self._position_at_timestamp = self._catalog(), self._instance.catalog.position
         if transaction.isolation is not Isolation.READ_COMMITTED:
             self.schema = self._catalog_at_timestamp
         return prepared
 
-    def _allowed(self, prepared: Prepared) -> Prepared:
+    def _require_allowed(self, prepared: Prepared) -> Prepared:
         error = self.refusal(prepared)
         if error is not None:
             raise error

@@ -117,7 +117,7 @@ class SessionLocks:
         holds.counts[shared] -= 1
         self.journal.append((key, shared, -1))
         self._session.has_lasting_effects = True
-        self._relax(key, holds)
+        self._downgrade_or_release(key, holds)
         self._await_controller()
         return True
 
@@ -131,12 +131,12 @@ class SessionLocks:
             holds = self._held.get(key)
             if count > 0 and holds is not None:
                 holds.counts[shared] = max(holds.counts[shared] - count, 0)
-                self._relax(key, holds)
+                self._downgrade_or_release(key, holds)
 
     def release_all(self) -> None:
         """Release all session-level locks. Transaction-level locks remain held."""
         if self._held:
-            self._release_counted()
+            self._release_session_level()
             self._await_controller()
 
     def _await_controller(self) -> None:
@@ -144,11 +144,11 @@ class SessionLocks:
         if self._client.unsettled() is not None:
             wait_here(self._client.settle())
 
-    def _release_counted(self) -> None:
+    def _release_session_level(self) -> None:
         for key in each(list(self._held)):
             holds = self._held[key]
             holds.counts = {True: 0, False: 0}
-            self._relax(key, holds)
+            self._downgrade_or_release(key, holds)
 
     def mark(self) -> int:
         """Return a savepoint position for `rollback_to`."""
@@ -171,14 +171,14 @@ class SessionLocks:
             key, shared = self.transactional.pop()
             holds = self._held[key]
             holds.transactional.discard(shared)
-            self._relax(key, holds)
+            self._downgrade_or_release(key, holds)
 
     async def leave(self) -> None:
         """Release the locks of a session that is ending. Its transaction must have ended already."""
         try:
-            await run_preemptible(self._release_counted)
+            await run_preemptible(self._release_session_level)
         finally:  # release the rest even after a cancellation
-            self._release_counted()
+            self._release_session_level()
 
     def keep(self) -> Callable[[], None]:
         """Delay all releases of the session's locks until the returned function is called.
@@ -187,18 +187,18 @@ class SessionLocks:
         commit, or the dropping of temporary tables.
         """
         self._keepers += 1
-        return self._end_keeping
+        return self._unblock_releases
 
-    def _end_keeping(self) -> None:
+    def _unblock_releases(self) -> None:
         self._keepers -= 1
         self._release_delayed()
 
     def _release_delayed(self) -> None:
-        kept, self._delayed = self._delayed, {}
-        for key in kept:
-            self._relax(key, self._held.get(key) or AdvisoryHold())
+        delayed, self._delayed = self._delayed, {}
+        for key in delayed:
+            self._downgrade_or_release(key, self._held.get(key) or AdvisoryHold())
 
-    def _relax(self, key: bytes, holds: AdvisoryHold) -> None:
+    def _downgrade_or_release(self, key: bytes, holds: AdvisoryHold) -> None:
         """Downgrade or release a lock in the controller's table, to match what the session still holds."""
         if holds.holds(shared=False):
             return

@@ -60,7 +60,7 @@ class LargeObjects:
 
     def __init__(self, session: SessionState) -> None:
         self._session = session
-        self._known: LargeObjectStore | None = None
+        self._cached_store: LargeObjectStore | None = None
         self.opened: dict[int, _Descriptor] = {}
 
     # ---- storage ---------------------------------------------------------------------------------
@@ -84,9 +84,9 @@ class LargeObjects:
             if not locks.try_acquire(session.lock_owner, table.id, mode):
                 timeout_ms = session.settings.lock_timeout_ms
                 await locks.acquire(session.lock_owner, table.id, mode, timeout_ms=timeout_ms, name=table.name)
-        if self._known is None or self._known.tables != tables:
-            self._known = LargeObjectStore(tables)
-        return self._known
+        if self._cached_store is None or self._cached_store.tables != tables:
+            self._cached_store = LargeObjectStore(tables)
+        return self._cached_store
 
     async def _make_tables(self) -> None:
         """Create the two tables in a separate transaction, so that they survive a rollback of the session's."""
@@ -142,8 +142,8 @@ class LargeObjects:
         """Create an empty object and return its oid. If `oid` is 0, a new one is allocated. Raises: 23505."""
         session, transaction = self._session, self._transaction()
         store = await self.store(TableLockMode.ROW_EXCLUSIVE)
-        wanted = oid or await session.instance.catalog.new_oid()
-        while await store.locked(transaction, wanted) is not None:
+        new_oid = oid or await session.instance.catalog.new_oid()
+        while await store.locked(transaction, new_oid) is not None:
             if oid:
                 raise QueryError(
                     'duplicate key value violates unique constraint "pg_largeobject_metadata_oid_index"',
@@ -153,10 +153,10 @@ class LargeObjects:
                     table="pg_largeobject_metadata",
                     constraint="pg_largeobject_metadata_oid_index",
                 )
-            wanted = await session.instance.catalog.new_oid()
+            new_oid = await session.instance.catalog.new_oid()
         owner = session.catalog.role_named(session.settings.user)
-        store.put(transaction, LargeObject(wanted, SUPERUSER if owner is None else owner.id))
-        return wanted
+        store.put(transaction, LargeObject(new_oid, SUPERUSER if owner is None else owner.id))
+        return new_oid
 
     async def unlink(self, oid: int) -> int:
         """Remove an object. Raises: 42704, 42501."""
@@ -176,11 +176,11 @@ class LargeObjects:
         await self._readable(store, oid)
         _check_target(offset)
         size = await store.size(transaction, oid)
-        left = max(size - offset, 0)
-        wanted = left if length is None else min(length, left)
-        if wanted > VALUE_MAX:
+        remaining = max(size - offset, 0)
+        read_length = remaining if length is None else min(length, remaining)
+        if read_length > VALUE_MAX:
             raise QueryError("large object read request is too large", "54000")
-        return await store.read(transaction, oid, offset, wanted)
+        return await store.read(transaction, oid, offset, read_length)
 
     async def put(self, oid: int, offset: int, data: bytes) -> str:
         """Write data into an object. Raises: 42704, 42501, 22023."""
@@ -198,9 +198,9 @@ class LargeObjects:
 
     async def from_bytes(self, oid: int, data: bytes) -> int:
         """Create an object that contains the data."""
-        made = await self.create(oid)
-        await self._write(await self.store(TableLockMode.ROW_EXCLUSIVE), made, 0, data)
-        return made
+        new_oid = await self.create(oid)
+        await self._write(await self.store(TableLockMode.ROW_EXCLUSIVE), new_oid, 0, data)
+        return new_oid
 
     async def _write(self, store: LargeObjectStore, oid: int, offset: int, data: bytes) -> None:
         if offset + len(data) > SIZE_MAX:

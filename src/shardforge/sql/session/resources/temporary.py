@@ -99,7 +99,7 @@ async def _drop_own(session: SessionState, new_session: Callable[..., Dropper], 
         session.instance.process_ids.reserved.discard(session.process_id)
 
 
-def look_after_orphans(instance: Instance, store: Store, new_session: Callable[..., Dropper]) -> None:
+def start_orphan_cleanup(instance: Instance, store: Store, new_session: Callable[..., Dropper]) -> None:
     """Clean up the temporary schemas that dead processes have left behind.
 
     Their process ids are reserved, so that no new session gets one. The schemas are dropped while this process is the

@@ -105,27 +105,27 @@ class Cursor:
 
     async def _read(self, last: int, take: Callable[[list[Row]], None]) -> None:
         """Pass the source's rows to `take`, up to row number `last`. Raises: 55000 if an earlier read has failed."""
-        known = self._known
-        if last <= known or self._source.exhausted:
+        rows_read = self._known
+        if last <= rows_read or self._source.exhausted:
             return
         if self._failed:
             raise QueryError(f'portal "{self.name}" cannot be run', "55000")
         try:
-            while known < last and (rows := await self._source.some(last - known)):
+            while rows_read < last and (rows := await self._source.some(last - rows_read)):
                 take(rows)
-                known += len(rows)
+                rows_read += len(rows)
         except BaseException:
             self._failed = True
             raise
-        self._known = known
+        self._known = rows_read
 
     def _move_over(self, numbers: range, position: int) -> Sequence[Row]:
         """Move to `position`, and return the retained rows with these numbers, which the move passes over."""
         offset = self._passed + 1
-        places = range(numbers.start - offset, numbers.stop - offset, numbers.step)
+        indexes = range(numbers.start - offset, numbers.stop - offset, numbers.step)
         if self.places:
-            self.places.passed([self._rows[place] for place in places[-1:]])
-        rows = self._rows.stretch(places, self._width)
+            self.places.passed([self._rows[index] for index in indexes[-1:]])
+        rows = self._rows.stretch(indexes, self._width)
         self.position = position
         if not self.scroll and position >= self._known:
             self._forget()
@@ -214,11 +214,11 @@ def fetched(columns: tuple[OutputColumn, ...], rows: Sequence[Row]) -> Outcome:
     tag = f"FETCH {len(rows)}"
     if isinstance(rows, list):
         return Outcome(tag, columns, rows=rows)
-    assert isinstance(rows, HeldRowsView), "a cursor returns a list or a Stretch"
-    return Outcome(tag, columns, batches=_batches_of_stretch(rows), is_counted=True)
+    assert isinstance(rows, HeldRowsView), "a cursor returns a list or a HeldRowsView"
+    return Outcome(tag, columns, batches=_batches_of_view(rows), is_counted=True)
 
 
-async def _batches_of_stretch(rows: HeldRowsView) -> AsyncIterator[list[Row]]:
+async def _batches_of_view(rows: HeldRowsView) -> AsyncIterator[list[Row]]:
     with closing(rows):
         for batch in rows.batches():
             yield batch

@@ -142,7 +142,7 @@ class Outcome:
 
 def typed_columns(types: dict[str, int]) -> tuple[OutputColumn, ...]:
     """Build the result columns of a command from a mapping of names to types."""
-    return tuple([OutputColumn(ColumnId(-1 - place), name, types[name]) for place, name in enumerate(types)])
+    return tuple([OutputColumn(ColumnId(-1 - position), name, types[name]) for position, name in enumerate(types)])
 
 
 def text_columns(*names: str) -> tuple[OutputColumn, ...]:

@@ -14,7 +14,7 @@ from shardforge.sql.session.settings.parameter_types import typed_value
 LOG: Final = "pgaudit.log"
 AUDIT_ROLE: Final = "pgaudit.role"
 _CLASSES: Final = frozenset({"READ", "WRITE", "FUNCTION", "ROLE", "DDL", "MISC", "MISC_SET"})
-_WORDS: Final = {name.lower(): frozenset({name}) for name in _CLASSES} | {
+_CLASSES_BY_WORD: Final = {name.lower(): frozenset({name}) for name in _CLASSES} | {
     "misc": frozenset({"MISC", "MISC_SET"}),
     "all": _CLASSES,
     "none": frozenset(),
@@ -74,7 +74,7 @@ def classes_in(value: str) -> frozenset[str]:
     classes: frozenset[str] = frozenset()
     for item in value.split(",") if value.strip(BLANKS) else ():
         word = item.strip(BLANKS).strip('"').lower()
-        named = _WORDS.get(word.removeprefix("-"))
+        named = _CLASSES_BY_WORD.get(word.removeprefix("-"))
         if named is None:
             raise ValueError(word)
         classes = classes - named if word.startswith("-") else classes | named

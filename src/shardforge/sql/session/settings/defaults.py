@@ -30,14 +30,14 @@ def defaults_of(live: LiveConfig) -> dict[str, str]:
         "statement_timeout": normalized("statement_timeout", f"{round(config.sql.query_timeout_sec * 1000)}ms"),
         "log_min_duration_statement": normalized("log_min_duration_statement", str(config.sql.slow_statement_ms)),
         "log_statement": config.monitoring.log_statement,
-        **_of_the_node(config),
+        **_node_parameters(config),
         "shardforge.consistency_level": config.replication.consistency_level,
         **usable({name: value for name, value in live.altered.items() if name not in SYSTEM_KEYS}),
     }
 
 
 @lru_cache(maxsize=8)  # needed on every login, and sizing the block cache reads files
-def _of_the_node(config: Config) -> dict[str, str]:
+def _node_parameters(config: Config) -> dict[str, str]:
     """Return the node's configuration under PostgreSQL's parameter names."""
     cluster, security = config.cluster, config.security
     host, _, port = cluster.bind_address.rpartition(":")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardforge.sql.catalog.descriptors import Schema
-from shardforge.sql.catalog.privileges import Access, access_of, at_both_times, rights_of
+from shardforge.sql.catalog.privileges import Access, access_of, intersect_access, rights_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.session.settings.search_path import has_definitions, is_long, names_in
 from shardforge.sql.session.settings.values import Settings
@@ -49,7 +49,7 @@ class NameScope:
         """The user's privileges in this catalog, or None if the user is unrestricted."""
         present = settings.present_catalog()
         if present is not None:
-            access = at_both_times(catalog, access, access_of(present, settings.acting_role(present)))
+            access = intersect_access(catalog, access, access_of(present, settings.acting_role(present)))
         self.access = access
         """Like `bound_access`, minus the privileges that have been revoked since this catalog version."""
         self.temporary = temporary
@@ -82,11 +82,11 @@ def names_of(
     searched = catalog.session_path(tuple(path), session_id)
     if access is not None:
         access.path = searched
-    own = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}")
-    made = NameScope(catalog, settings, searched, access, temporary=own)
-    if own is None or catalog.sources((own.name,)):
-        return made
-    if not has_definitions(catalog, own.id):
-        common = tuple([name for name in searched if name != own.name])
-        made.shared = NameScope(catalog, settings, common, access, temporary=None)
-    return made
+    temp_schema = catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session_id}")
+    scope = NameScope(catalog, settings, searched, access, temporary=temp_schema)
+    if temp_schema is None or catalog.sources((temp_schema.name,)):
+        return scope
+    if not has_definitions(catalog, temp_schema.id):
+        common = tuple([name for name in searched if name != temp_schema.name])
+        scope.shared = NameScope(catalog, settings, common, access, temporary=None)
+    return scope

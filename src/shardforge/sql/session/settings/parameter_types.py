@@ -81,20 +81,20 @@ def _number(row: SettingRow, value: str) -> float:
     if match is None:
         raise ValueError(value)
     digits, unit = match.groups()
-    whole = row.vartype == "integer"
+    is_integer = row.vartype == "integer"
     number: float = int(digits, 16) if "x" in digits.lower() else float(digits)
-    if whole and _OCTAL.fullmatch(digits):
+    if is_integer and _OCTAL.fullmatch(digits):
         number = int(digits, 8)
     if unit:
-        units, own = _units(row)
+        units, base_unit = _units(row)
         if unit not in units:
             raise ValueError(value)
         step = max((size for size in units.values() if size < units[unit]), default=0)
         amount = number * units[unit]
-        number = (round(amount / step) * step if step else amount) / own  # round to the next smaller unit
-    if not math.isfinite(number) or (whole and not -(2**31) <= round(number) < 2**31):
+        number = (round(amount / step) * step if step else amount) / base_unit  # round to the next smaller unit
+    if not math.isfinite(number) or (is_integer and not -(2**31) <= round(number) < 2**31):
         raise ValueError(value)
-    return round(number) if whole else float(number)
+    return round(number) if is_integer else float(number)
 
 
 def _digits(number: float) -> str:
@@ -103,9 +103,9 @@ def _digits(number: float) -> str:
 
 def _with_unit(row: SettingRow, number: float) -> str:
     """Format a number in the largest unit that leaves no fraction."""
-    units, own = _units(row)
+    units, base_unit = _units(row)
     if number <= 0 or not units:
         return _digits(number)
-    amount = number * own
+    amount = number * base_unit
     unit = next((unit for unit, size in units.items() if abs(round(amount / size) * size / amount - 1) < 1e-12), "us")
     return _digits(amount // units[unit] if isinstance(amount, int) else amount / units[unit]) + unit

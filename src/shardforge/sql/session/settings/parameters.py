@@ -160,7 +160,7 @@ _STYLES = (("iso", "ISO"), ("sql", "SQL"), ("postgres", "Postgres"), ("german", 
 _ORDERS = (("ymd", "YMD"), ("dmy", "DMY"), ("euro", "DMY"), ("mdy", "MDY"), ("us", "MDY"), ("noneuro", "MDY"))
 
 
-def _no_date_style(value: str, detail: str) -> QueryError:
+def _date_style_error(value: str, detail: str) -> QueryError:
     return QueryError(f'invalid value for parameter "DateStyle": "{abridged(value)}"', "22023", detail=detail)
 
 
@@ -176,11 +176,11 @@ def date_style(value: str, current: str) -> str:
             known = exact or next((stem for stem in ("postgres", "euro", "noneuro") if word.startswith(stem)), "")
             word_style, word_order = dict(_STYLES).get(known, ""), dict(_ORDERS).get(known, "")
             if not known:
-                raise _no_date_style(value, f'Unrecognized key word: "{word}".')
+                raise _date_style_error(value, f'Unrecognized key word: "{word}".')
         styles.update(filter(None, [word_style]))
         orders.update(filter(None, [word_order]))
     if len(styles) > 1 or len(orders) > 1:
-        raise _no_date_style(value, 'Conflicting "datestyle" specifications.')
+        raise _date_style_error(value, 'Conflicting "datestyle" specifications.')
     style, order = current.split(", ")
     return f"{min(styles, default=style)}, {min(orders, default='DMY' if 'German' in styles else order)}"
 
@@ -198,7 +198,7 @@ def _encoding(value: str) -> str:
     return found
 
 
-def _past(value: str) -> str:
+def _as_of_time(value: str) -> str:
     text = value.strip(BLANKS)
     if text.startswith("-"):
         try:
@@ -237,7 +237,7 @@ def _planner_off(value: str) -> str:
     return ",".join(names)
 
 
-def told_as(version: int) -> dict[str, str]:
+def version_parameters(version: int) -> dict[str, str]:
     """Return the parameter values that report a given major version of PostgreSQL."""
     return {
         VERSION_SETTING: str(version),
@@ -253,7 +253,7 @@ def _version(value: str) -> str:
     return value
 
 
-_TOLD = told_as(DEFAULT_VERSION)
+_DEFAULT_VERSION_VALUES = version_parameters(DEFAULT_VERSION)
 _ISOLATION = _one_of("read committed", "repeatable read", "serializable", "read uncommitted")
 
 _TABLE = [
@@ -324,11 +324,11 @@ _TABLE = [
     Parameter("scram_iterations", str(ITERATIONS), _one_of(str(ITERATIONS))),
     Parameter("search_path", '"$user", public', _search_path),
     Parameter("server_encoding", "UTF8", _any, reported=True, read_only=True),
-    Parameter("server_version", _TOLD["server_version"], _any, reported=True, read_only=True),
-    Parameter("server_version_num", _TOLD["server_version_num"], _any, read_only=True),
+    Parameter("server_version", _DEFAULT_VERSION_VALUES["server_version"], _any, reported=True, read_only=True),
+    Parameter("server_version_num", _DEFAULT_VERSION_VALUES["server_version_num"], _any, read_only=True),
     Parameter("session_authorization", "shardforge", _any, reported=True, read_only=True),
     Parameter("session_replication_role", "origin", _one_of("origin", "replica", "local")),
-    Parameter("shardforge.as_of_system_time", "", _past),
+    Parameter("shardforge.as_of_system_time", "", _as_of_time),
     Parameter("hnsw.ef_search", "40", _integer(1, 1000)),
     Parameter("hnsw.iterative_scan", "off", _one_of("off", "relaxed_order", "strict_order")),
     Parameter("hnsw.max_scan_tuples", "20000", _integer(1, 2**31 - 1)),
@@ -345,7 +345,7 @@ _TABLE = [
     Parameter("shardforge.commit_key", "", _commit_key),
     Parameter("shardforge.fast_paths_off", "off", lambda value: "on" if value.lower() == "all" else switch(value)),
     Parameter("shardforge.planner_off", "", _planner_off),
-    Parameter(VERSION_SETTING, _TOLD[VERSION_SETTING], _version, read_only=True),
+    Parameter(VERSION_SETTING, _DEFAULT_VERSION_VALUES[VERSION_SETTING], _version, read_only=True),
     Parameter("shardforge.skip_damaged", "off", switch),
     Parameter("shardforge.consistency_level", "strong", _one_of("strong", "bounded", "eventual")),
     Parameter("shared_buffers", "128MB", _any, read_only=True),
@@ -385,7 +385,7 @@ def shown_value(value: object) -> str:
 
 SHOWN_KEYS = sorted(SYSTEM_KEYS)
 """The configuration keys that SHOW can display."""
-_OF_THE_NODE = {
+_NODE_PARAMETERS = {
     **dict.fromkeys(("cluster_name", "data_directory", "ssl_ca_file", "ssl_cert_file", "ssl_key_file"), ""),
     "allow_alter_system": "on",
     "fsync": "on",
@@ -393,7 +393,7 @@ _OF_THE_NODE = {
     "port": "5432",
 }
 """PostgreSQL parameters whose values come from the node's configuration."""
-_TABLE += [Parameter(name, default, _any, read_only=True) for name, default in _OF_THE_NODE.items()]
+_TABLE += [Parameter(name, default, _any, read_only=True) for name, default in _NODE_PARAMETERS.items()]
 _TABLE += [Parameter(name, shown_value(value_of(Config(), name)), _any, read_only=True) for name in SHOWN_KEYS]
 _TABLE += [
     Parameter(name, value, partial(audit_policy.normalized, name)) for name, value in audit_policy.DEFAULTS.items()
@@ -455,7 +455,7 @@ def normalized(name: str, value: str, current: str | None = None) -> str:
     return _checked(found, value)
 
 
-_REFUSALS = {
+_READ_ONLY_MESSAGES = {
     "postmaster": "cannot be changed without restarting the server",
     "sighup": "cannot be changed now",
     "backend": "cannot be set after connection start",
@@ -468,7 +468,7 @@ def check_changeable(found: Parameter) -> None:
     """Raise 55P02 if no session may change the parameter."""
     if found.read_only:
         row = pgdata.settings().get(found.name)
-        words = _REFUSALS.get("" if row is None else row.context, "cannot be changed")
+        words = _READ_ONLY_MESSAGES.get("" if row is None else row.context, "cannot be changed")
         raise QueryError(f'parameter "{found.name}" {words}', "55P02")
 
 
@@ -538,9 +538,9 @@ def check_stored(name: str, value: str) -> None:
 
 def usable(stored: Mapping[str, str]) -> dict[str, str]:
     """Normalize the stored settings of a role or database. Invalid ones are skipped, so they cannot block a login."""
-    kept = {}
+    valid = {}
     for name, value in stored.items():
         with suppress(QueryError):
             is_known = name.lower() in PARAMETERS or name.lower() in CONSTANTS
-            kept[name] = normalized(name, value) if is_known else value
-    return kept
+            valid[name] = normalized(name, value) if is_known else value
+    return valid

@@ -51,18 +51,18 @@ def role_named(catalog: CatalogSnapshot, name: str, value: str) -> Role | None:
     return found
 
 
-def becoming(catalog: CatalogSnapshot, name: str, wanted: Role | None, before: Role) -> dict[str, str]:
+def becoming(catalog: CatalogSnapshot, name: str, target: Role | None, before: Role) -> dict[str, str]:
     """Return the settings that SET of ROLE or SESSION changes. Raises: 42501.
 
     `before` is the session user for ROLE, and the login role for SESSION.
     """
-    made = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": "on" if (wanted or before).superuser else "off"}
-    if wanted is None:
-        return made
-    if not wanted.id:
+    changes = {ROLE: NO_ROLE, ROLE_OID: "", "is_superuser": "on" if (target or before).superuser else "off"}
+    if target is None:
+        return changes
+    if not target.id:
         raise QueryError("the session's role no longer exists", "22023")
-    if name == SESSION and wanted.id != before.id and not before.superuser:
+    if name == SESSION and target.id != before.id and not before.superuser:
         raise QueryError("permission denied to set session authorization", "42501")
-    if name == ROLE and not may_become(catalog, before, wanted):
-        raise QueryError(f'permission denied to set role "{wanted.name}"', "42501")
-    return made | {name: wanted.name, OIDS[name]: str(wanted.id)}
+    if name == ROLE and not may_become(catalog, before, target):
+        raise QueryError(f'permission denied to set role "{target.name}"', "42501")
+    return changes | {name: target.name, OIDS[name]: str(target.id)}

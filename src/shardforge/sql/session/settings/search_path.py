@@ -10,7 +10,7 @@ from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.types.tokens import behind_blanks, quoted_name
+from shardforge.sql.types.tokens import quoted_name, skip_blanks
 
 
 def is_long(text: str) -> bool:
@@ -30,11 +30,11 @@ def _short_names(text: str) -> tuple[str, ...]:
 
 def _names(text: str) -> Iterator[str]:
     at = 0
-    while (at := behind_blanks(text, at)) < len(text):
+    while (at := skip_blanks(text, at)) < len(text):
         name: str | None
         if text[at] == '"':
             name, end = quoted_name(text, at)
-            end = behind_blanks(text, end)
+            end = skip_blanks(text, end)
             if name is None or text[end : end + 1] not in (",", ""):
                 raise QueryError(f'invalid value for parameter "search_path": "{abridged(text)}"', "22023")
         else:
@@ -51,4 +51,4 @@ def has_definitions(catalog: CatalogSnapshot, schema_id: int) -> bool:
     """Whether a schema contains a routine, an operator, a type or another named object."""
     if any(operator.schema_id == schema_id for _, operator in catalog.routines.operators()):
         return True
-    return any(some.of_schema(schema_id) for some in (catalog.routines, catalog.user_types, catalog.objects))
+    return any(index.of_schema(schema_id) for index in (catalog.routines, catalog.user_types, catalog.objects))

@@ -35,7 +35,7 @@ from shardforge.sql.session.settings.parameters import (
     milliseconds,
     normalized,
     parameter,
-    told_as,
+    version_parameters,
 )
 from shardforge.sql.session.settings.roles import (
     IDENTITY,
@@ -68,7 +68,7 @@ _TIMEOUTS: Final = frozenset(
     {"statement_timeout", "lock_timeout", "transaction_timeout"}
     | {"idle_in_transaction_session_timeout", "idle_session_timeout"}
 )
-_ONLY_KEPT: Final = frozenset({*_MODE_DEFAULTS.values(), "application_name", *ignored_parameters.DEFAULTS})
+_STORED_ONLY: Final = frozenset({*_MODE_DEFAULTS.values(), "application_name", *ignored_parameters.DEFAULTS})
 """Parameters that are only stored: no `Settings` attribute, name resolution, plan or format depends on them."""
 
 
@@ -91,7 +91,7 @@ class Settings:
         self._reset = dict(self._session)
         self._current = dict(self._session)
         self._undo: list[tuple[str, str | None, str | None]] = []
-        self._noted: set[str] = set()
+        self._logged_names: set[str] = set()
         """The names that already have an `_undo` entry since the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
         """Returns the session's CatalogFunctions."""
@@ -145,7 +145,7 @@ class Settings:
                 self._refresh_modes()
             elif name in _TIMEOUTS:
                 self._refresh_timeouts()
-            elif not _is_only_kept(name):
+            elif not _is_stored_only(name):
                 self._refresh()
                 return
 
@@ -226,7 +226,7 @@ class Settings:
     def get(self, name: str) -> str | None:
         """The current value, or None for an unknown name. Raises: 42501 if the user may not see it."""
         name = _lowered(name)
-        if name in GUARDED and not self._reads_all():
+        if name in GUARDED and not self._may_read_all():
             message = f'must be superuser or have privileges of pg_read_all_settings to examine "{name}"'
             raise QueryError(message, "42501")
         value = self._current.get(name)
@@ -240,7 +240,7 @@ class Settings:
         """Whether a parameter with this lower-case name exists, regardless of who may see it."""
         return name in self._current or name in CONSTANTS
 
-    def _reads_all(self) -> bool:
+    def _may_read_all(self) -> bool:
         catalog = self.catalog
         if catalog is None:
             return self._is_superuser
@@ -253,7 +253,7 @@ class Settings:
     def all(self) -> list[Setting]:
         """List all parameters by name. Those of other PostgreSQL versions can be set and shown, but are omitted."""
         names = {*self._current, *CONSTANTS}.difference(OIDS.values())
-        found = [self._described(name) for name in sorted(names if self._reads_all() else names - GUARDED)]
+        found = [self._described(name) for name in sorted(names if self._may_read_all() else names - GUARDED)]
         return [one for one in found if one.row is None or self.postgresql_version in versions_in(one.row.span)]
 
     def _described(self, name: str) -> Setting:
@@ -261,16 +261,16 @@ class Settings:
         row = pgdata.settings().get(name) or audit_policy.ROWS.get(name)
         built_in = "" if known is None else known.default
         values = [self._current.get(name, built_in), built_in, self._reset.get(name, built_in)]
-        now, default, reset = values if row is None else [without_unit(row, value) for value in values]
+        current, default, reset = values if row is None else [without_unit(row, value) for value in values]
         if known is None:
-            return Setting(name, values[0], now, default, reset, False, row)
-        return Setting(known.name, values[0], now, default, reset, known.read_only, row)
+            return Setting(name, values[0], current, default, reset, False, row)
+        return Setting(known.name, values[0], current, default, reset, known.read_only, row)
 
     def set(self, name: str, value: str, *, local: bool = False) -> None:
         """SET [LOCAL]. A dotted name outside our own prefixes is a custom parameter, and accepts any text."""
         name = _lowered(name)
         if name in IDENTITY:
-            self._become(name, value, local=local)
+            self._set_identity(name, value, local=local)
             return
         self._define(name)
         if (name in SUPERUSERS and not self._is_superuser) or self._is_locked(name):
@@ -321,7 +321,7 @@ class Settings:
         """Whether this is an audit parameter that the user may neither set nor reset."""
         return name in audit_policy.DEFAULTS and not self._is_superuser
 
-    def _become(self, name: str, value: str | None, *, local: bool) -> None:
+    def _set_identity(self, name: str, value: str | None, *, local: bool) -> None:
         """Implement SET ROLE and SET SESSION AUTHORIZATION. None restores the session's initial value."""
         if self.definer is not None:
             raise QueryError(f'cannot set parameter "{name}" within security-definer function', "42501")
@@ -329,16 +329,16 @@ class Settings:
             raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
         catalog = self.catalog.snapshot
         if value is None and self._reset[OIDS[name]]:
-            wanted: Role | None = role_in(catalog, self._reset, name)
+            target: Role | None = role_in(catalog, self._reset, name)
         else:
-            wanted = role_named(catalog, name, self._reset[name] if value is None else value)
+            target = role_named(catalog, name, self._reset[name] if value is None else value)
         values, present = self._reset if name == SESSION else self._current, self.present_catalog()
         if present is not None:
-            becoming(present, name, wanted, role_in(present, values, SESSION))
-        for key, kept in becoming(catalog, name, wanted, role_in(catalog, values, SESSION)).items():
-            self._put(key, kept, local=local, refreshed=False)
-        if wanted is not None:
-            self._role_names[str(wanted.id)] = wanted.name
+            becoming(present, name, target, role_in(present, values, SESSION))
+        for key, new_value in becoming(catalog, name, target, role_in(catalog, values, SESSION)).items():
+            self._put(key, new_value, local=local, refreshed=False)
+        if target is not None:
+            self._role_names[str(target.id)] = target.name
         self._refresh()
 
     def follow_roles(self, catalog: CatalogSnapshot) -> None:
@@ -391,8 +391,8 @@ class Settings:
             yield
         finally:
             for name, session, current in before:
-                kept = current if self._session[name] == session else self._session[name]
-                self._put(name, kept, local=True, refreshed=False)
+                restored = current if self._session[name] == session else self._session[name]
+                self._put(name, restored, local=True, refreshed=False)
             self._refresh()
 
     def own_roles(self, catalog: CatalogSnapshot) -> tuple[Role, Role]:
@@ -409,7 +409,7 @@ class Settings:
         """RESET one parameter."""
         name = _lowered(name)
         if name in IDENTITY:
-            self._become(name, None, local=False)
+            self._set_identity(name, None, local=False)
             return
         if "." not in name:
             check_changeable(parameter(name))
@@ -422,12 +422,12 @@ class Settings:
 
     def reset_all(self) -> None:
         """RESET ALL. It keeps the user, the transaction's modes and commit key, and what the user may not reset."""
-        kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES, COMMIT_KEY}
+        preserved = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES, COMMIT_KEY}
         if self._is_locked(audit_policy.LOG):
-            kept.update(audit_policy.DEFAULTS)
+            preserved.update(audit_policy.DEFAULTS)
         for name in list(self._current):
             known = PARAMETERS.get(name)
-            if name not in kept and (known is None or not known.read_only):
+            if name not in preserved and (known is None or not known.read_only):
                 self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
         self._refresh()
 
@@ -468,7 +468,7 @@ class Settings:
         self.revision, version = database.revision, database.postgresql_version
         if version != self.postgresql_version:
             self.postgresql_version = version
-            for name, value in told_as(version).items():
+            for name, value in version_parameters(version).items():
                 self.force(name, value)
 
     def inherit(self, defaults: Mapping[str, str]) -> None:
@@ -501,8 +501,8 @@ class Settings:
         self._defaults_version = self.version
 
     def _put(self, name: str, value: str, *, local: bool, refreshed: bool = True) -> None:
-        if name not in self._noted:  # a trigger may set it for each of a million rows
-            self._noted.add(name)
+        if name not in self._logged_names:  # a trigger may set it for each of a million rows
+            self._logged_names.add(name)
             self._undo.append((name, self._session.get(name), self._current.get(name)))
         if not local:
             self._session[name] = value
@@ -519,12 +519,12 @@ class Settings:
 
     def mark(self) -> int:
         """Return a position to roll back to, for a savepoint. The start of the transaction is 0."""
-        self._noted.clear()
+        self._logged_names.clear()
         return len(self._undo)
 
     def rollback_to(self, mark: int) -> None:
         """Undo every SET since `mark`."""
-        self._noted.clear()
+        self._logged_names.clear()
         altered: list[str] = []
         while len(self._undo) > mark:
             name, session, current = self._undo.pop()
@@ -542,13 +542,13 @@ class Settings:
             return
         altered = [name for name, _, _ in self._undo if self._make_current(name, self._session.get(name))]
         self._undo.clear()
-        self._noted.clear()
+        self._logged_names.clear()
         self._refresh_after(altered)
 
 
-def _is_only_kept(name: str) -> bool:
-    """Whether the name is in `_ONLY_KEPT` or is a custom parameter."""
-    return name in _ONLY_KEPT or ("." in name and name not in PARAMETERS and not name.startswith(RESERVED_PREFIX))
+def _is_stored_only(name: str) -> bool:
+    """Whether the name is in `_STORED_ONLY` or is a custom parameter."""
+    return name in _STORED_ONLY or ("." in name and name not in PARAMETERS and not name.startswith(RESERVED_PREFIX))
 
 
 def _lowered(name: str) -> str:

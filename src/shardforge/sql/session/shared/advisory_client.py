@@ -102,7 +102,7 @@ class AdvisoryClient:
         self._last_number += 1
         request = Take(self._term, self._last_number, session, key, max(strength, before or strength), txn, began_us)
         try:
-            answer = await self._ask(request, CONTROLLER_SECONDS if txn is None else timeout_ms / 1000 or None)
+            response = await self._ask(request, CONTROLLER_SECONDS if txn is None else timeout_ms / 1000 or None)
             # This process may have stalled, been declared dead and lost its locks, so confirm its membership.
             if self._membership is not None:
                 await self._membership.wait()
@@ -111,18 +111,18 @@ class AdvisoryClient:
             note(self._held, session, key, before)
             self._send(Hold(self._term, session, key, before))  # the lock may have been granted meanwhile
             raise
-        if answer.error is not None:
-            message, sqlstate, detail, hint = answer.error
+        if response.error is not None:
+            message, sqlstate, detail, hint = response.error
             raise (TransactionError if sqlstate == "40P01" else QueryError)(message, sqlstate, detail=detail, hint=hint)
-        return answer.granted
+        return response.granted
 
     async def _ask(self, request: Take, seconds: float | None) -> Taken:
-        answer: asyncio.Future[Taken] = asyncio.get_running_loop().create_future()
-        self._requests[request.number] = request, answer
+        response: asyncio.Future[Taken] = asyncio.get_running_loop().create_future()
+        self._requests[request.number] = request, response
         self._send(request)
-        await asyncio.wait([answer], timeout=seconds)
-        if answer.done():
-            return answer.result()
+        await asyncio.wait([response], timeout=seconds)
+        if response.done():
+            return response.result()
         if request.txn is None:
             raise ConsensusError("no controller is available to grant advisory locks", hint="Retry shortly.")
         raise lock_timeout()
@@ -143,9 +143,9 @@ class AdvisoryClient:
     async def settle(self) -> None:
         """Wait until the controller has received the releases, with a timeout of `CONTROLLER_SECONDS`."""
         while (delivery := self.unsettled()) is not None:
-            called = self._next_reclaim = self._next_reclaim or asyncio.get_running_loop().create_future()
-            await asyncio.wait([delivery, called], timeout=CONTROLLER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-            if not called.done():
+            reclaim = self._next_reclaim = self._next_reclaim or asyncio.get_running_loop().create_future()
+            await asyncio.wait([delivery, reclaim], timeout=CONTROLLER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            if not reclaim.done():
                 return
 
     def job(self, store: Store) -> Job:

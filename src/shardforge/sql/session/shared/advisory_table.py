@@ -197,18 +197,18 @@ class AdvisoryTable:
 
     def _take(self, incarnation: int, request: Take) -> None:
         session, key, strength, txn = request.session, request.key, request.strength, request.txn
-        answer = partial(self._answer, incarnation, request)
+        respond = partial(self._answer, incarnation, request)
         try:
             granted = self.acquire(session, key, strength)
         except DatabaseError as error:
-            answer(error)
+            respond(error)
             return
         if granted:
-            answer(None)
+            respond(None)
         elif txn is None:
             self._send(incarnation, Taken(self.term, request.number, granted=False))
         else:
-            withdraw = self._waits.enqueue(self.locks, key, session, strength, txn, request.began_us, answer)
+            withdraw = self._waits.enqueue(self.locks, key, session, strength, txn, request.began_us, respond)
             if self._waits.of(txn):  # otherwise a deadlock has already ended the wait
                 self._waiting[incarnation, session, key] = withdraw
 

@@ -243,17 +243,17 @@ class Channels:
 
     def _arrive(self, key: Hashable, database: str, sent: Sent, timestamp: int) -> _Arrival | None:
         """Pass a commit's notifications to their listeners. Returns an `_Arrival` if they had to be queued."""
-        wanted: dict[SessionChannels, dict[str, int]] = {}
+        by_listener: dict[SessionChannels, dict[str, int]] = {}
         for channel, size in sent.bytes_of.items():
             for listener in self._listeners.get((database, channel), ()):
-                wanted.setdefault(listener, {})[channel] = size
+                by_listener.setdefault(listener, {})[channel] = size
         self.order.settle(key)
         if self.order.try_pass(timestamp):
-            for listener, bytes_of in wanted.items():
+            for listener, bytes_of in by_listener.items():
                 listener.receive(listener.hold(sent, bytes_of), timestamp)
             return None
-        arrival = _Arrival(timestamp, {one: one.hold(sent, bytes_of) for one, bytes_of in wanted.items()})
-        if wanted:
+        arrival = _Arrival(timestamp, {one: one.hold(sent, bytes_of) for one, bytes_of in by_listener.items()})
+        if by_listener:
             self.order.add(timestamp, arrival, self._loop.time())
             self._raise_floors()
         self._release()
@@ -291,7 +291,7 @@ class Channels:
 
     def usage(self) -> float:
         """Return the usage of the fullest inbox, from 0 to 1."""
-        listeners = (listener for those in self._listeners.values() for listener in those)
+        listeners = (listener for on_channel in self._listeners.values() for listener in on_channel)
         return max((listener.inbox_bytes for listener in listeners), default=0) / INBOX_BYTES_MAX
 
 

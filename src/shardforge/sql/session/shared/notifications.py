@@ -126,12 +126,12 @@ class ClusterChannels(Channels):
         """The commits in progress, each with the ids of its announcements by receiver."""
         self._numbers = count(1)
         self._links: Links[Message] = Links(membership, NOTIFY, BATCH_MAX, self._receive)
-        self._greet(may_listen=True)
+        self._sync_new_peers(may_listen=True)
         membership.listeners.append(self._on_roster)
 
     def announce(self, database: str, channel: str, *, on: bool) -> None:
         """Notify the other processes that a channel has gained its first local listener or lost its last."""
-        for incarnation in self._staying():
+        for incarnation in self._active_peers():
             peer = self._peers[incarnation]
             if wants_receipt := on and peer.announces:
                 peer.receipts.append(receipt := _Receipt(self.order.newest))
@@ -141,11 +141,11 @@ class ClusterChannels(Channels):
 
     def announced(self) -> Deliveries:
         """Return the deliveries that must complete before all other processes know this one's channels."""
-        return self._deliveries(self._staying())
+        return self._deliveries(self._active_peers())
 
     def is_wanted_elsewhere(self, outgoing: Outgoing) -> bool:
         """Whether another process listens to one of a transaction's channels."""
-        return bool(self._peers) and any(self._peers[one].wanted(outgoing) for one in self._staying())
+        return bool(self._peers) and any(self._peers[one].wanted(outgoing) for one in self._active_peers())
 
     def prepare(self, outgoing: Outgoing, transaction: Transaction) -> Deliveries:
         """Announce a commit locally and to the processes that are listening."""
@@ -153,7 +153,7 @@ class ClusterChannels(Channels):
         announced = self._commits.setdefault(outgoing, {})
         if not self._peers:
             return []
-        for incarnation in self._staying():
+        for incarnation in self._active_peers():
             self._announce_commit(outgoing, incarnation)
         return self._deliveries(announced)
 
@@ -170,7 +170,7 @@ class ClusterChannels(Channels):
         if not announced:
             return deliveries
         groups: dict[frozenset[str], list[int]] = {}
-        for incarnation in self._staying():
+        for incarnation in self._active_peers():
             if incarnation in announced:
                 wanted = self._peers[incarnation].wanted(outgoing) if committed else frozenset()
                 groups.setdefault(wanted, []).append(incarnation)
@@ -186,7 +186,7 @@ class ClusterChannels(Channels):
         """Send `Goodbye` to the other processes, unless a commit with notifications is undecided."""
         try:
             if not self.undecided and self._membership.held():
-                for incarnation in self._staying():
+                for incarnation in self._active_peers():
                     self._links.send(incarnation, Goodbye())
                 if deliveries := self.announced():
                     await asyncio.wait(deliveries, timeout=GOODBYE_SECONDS)
@@ -195,7 +195,7 @@ class ClusterChannels(Channels):
             await self._links.close()
             await super().close()
 
-    def _staying(self) -> list[int]:
+    def _active_peers(self) -> list[int]:
         """Return the other processes that have not sent `Goodbye`."""
         return [incarnation for incarnation, peer in self._peers.items() if not peer.left]
 
@@ -209,10 +209,10 @@ class ClusterChannels(Channels):
         if not all(peer.left for peer in gone):
             self._end_listeners()
         for peer in gone:
-            self._expect_nothing(peer)
-        self._greet(may_listen=False)
+            self._drop_expectations(peer)
+        self._sync_new_peers(may_listen=False)
 
-    def _greet(self, *, may_listen: bool) -> None:
+    def _sync_new_peers(self, *, may_listen: bool) -> None:
         """Send all local channels to the processes that are new to this one.
 
         `may_listen` is true for processes that joined earlier, whose channels are unknown. One that joined later has no
@@ -224,11 +224,11 @@ class ClusterChannels(Channels):
                 self._links.send(incarnation, Listens(list(self._listeners), on=True, announces=True))
 
     def _end_listeners(self) -> None:
-        for listener in {listener: None for those in self._listeners.values() for listener in those}:
+        for listener in {listener: None for on_channel in self._listeners.values() for listener in on_channel}:
             if listener.relies:
                 listener.end(may_have_missed("A process of the cluster was lost."))
 
-    def _expect_nothing(self, peer: _Peer) -> None:
+    def _drop_expectations(self, peer: _Peer) -> None:
         while peer.receipts:
             self.order.settle(peer.receipts.pop())
         while peer.commits:
@@ -244,7 +244,7 @@ class ClusterChannels(Channels):
         else:
             peer.left = True
             self._links.give_up(sender)
-            self._expect_nothing(peer)
+            self._drop_expectations(peer)
 
     def _on_listens(self, sender: int, peer: _Peer, message: Listens) -> None:
         channels = peer.channels = peer.channels or set()
@@ -258,7 +258,7 @@ class ClusterChannels(Channels):
         if message.is_receipt and peer.receipts:
             self._settle(peer.receipts.popleft())
         if not message.announces:
-            self._expect_nothing(peer)
+            self._drop_expectations(peer)
 
     def _on_piece(self, peer: _Peer, piece: Piece) -> None:
         for notification in piece.notifications:

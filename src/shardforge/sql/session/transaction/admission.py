@@ -27,7 +27,7 @@ from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.reading import as_of, rights
-from shardforge.sql.session.reading.definitions import shows_definitions
+from shardforge.sql.session.reading.definitions import exposes_catalog
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked, try_lock_tables
@@ -59,7 +59,7 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     session.check_privileges(prepared, names)
     if session.stale is not None and session.stale.refusal(prepared) is not None:
         return None
-    if transaction is not None and _lacks_lasting_snapshot(session, transaction):
+    if transaction is not None and _needs_transaction_snapshot(session, transaction):
         transaction.try_snapshot(catalog.changed)
         if not transaction.snapshot:
             return None
@@ -81,17 +81,17 @@ async def require_recent_catalog(session: SessionState) -> None:
         await (session.instance.catalog.catch_up() if session.stale is None else session.stale.wait_recent())
 
 
-def _lacks_lasting_snapshot(session: SessionState, transaction: Transaction) -> bool:
+def _needs_transaction_snapshot(session: SessionState, transaction: Transaction) -> bool:
     """Whether a transaction above READ COMMITTED has yet to take its snapshot. Even `SELECT 1` takes it."""
     if transaction.isolation is Isolation.READ_COMMITTED or transaction.snapshot:
         return False
     return session.stale is None and not transaction.as_of
 
 
-async def take_lasting_snapshot(session: SessionState) -> None:
+async def take_transaction_snapshot(session: SessionState) -> None:
     """Take the snapshot of a transaction above READ COMMITTED, on behalf of a statement without a plan."""
     transaction = session.open_transaction or session.transaction()
-    if _lacks_lasting_snapshot(session, transaction):
+    if _needs_transaction_snapshot(session, transaction):
         await transaction.read_timestamp()
 
 
@@ -111,14 +111,14 @@ async def admit(
     stale = session.stale
     if stale is not None:
         stale.check(prepared)
-    if _scans_nothing(prepared) and not _trusts_catalog(session) and shows_definitions(prepared, session.catalog):
+    if _scans_nothing(prepared) and not _trusts_catalog(session) and exposes_catalog(prepared, session.catalog):
         await require_recent_catalog(session)
     transaction = context.transaction = session.transaction()
     if stale is None:
         transaction.begin_statement()
     needs_snapshot = _needs_snapshot(session, prepared, transaction)
     if prepared.locks or needs_snapshot or prepared.needs or not session.is_current(prepared):
-        prepared = await made_ready(session, prepared, transaction, params)
+        prepared = await lock_and_snapshot(session, prepared, transaction, params)
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
         prepared = session.runner.with_partitions(prepared, params)  # a table may have been partitioned at that time
@@ -127,7 +127,7 @@ async def admit(
     return prepared
 
 
-async def made_ready(
+async def lock_and_snapshot(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None = None
 ) -> Prepared:
     """Lock the statement's tables, take its snapshot, and return it with a plan that matches that snapshot.
@@ -137,7 +137,7 @@ async def made_ready(
     catalog = session.instance.catalog
     prepared = await locked(session, prepared, params)
     if transaction.names_past:
-        prepared = await _admitted_to_past(session, prepared, transaction, params)
+        prepared = await _admit_historical(session, prepared, transaction, params)
     elif not transaction.snapshot and session.stale is None and _needs_snapshot(session, prepared, transaction):
         if params is not None and await _lock_only_row(session, prepared, transaction, params):
             return prepared
@@ -157,7 +157,7 @@ async def made_ready(
     return prepared
 
 
-async def _admitted_to_past(
+async def _admit_historical(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None
 ) -> Prepared:
     """Check a locked statement against the definitions and privileges at the time that it reads."""
@@ -201,7 +201,7 @@ async def _lock_only_row(
 
 
 def _needs_snapshot(session: SessionState, prepared: Prepared, transaction: Transaction) -> bool:
-    return prepared.reads or _lacks_lasting_snapshot(session, transaction)
+    return prepared.reads or _needs_transaction_snapshot(session, transaction)
 
 
 class Replanner:
@@ -224,7 +224,7 @@ class Replanner:
             return False
         transaction.drop_snapshot()
         try:
-            self._prepared = await made_ready(session, before, transaction)
+            self._prepared = await lock_and_snapshot(session, before, transaction)
         except ReshapedError:
             raise serialization_failure(cause="change of a definition") from None
         executable = self._prepared.executable

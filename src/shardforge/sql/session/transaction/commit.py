@@ -108,16 +108,16 @@ async def given_back(session: SessionState) -> None:
 
     The client's next NOWAIT or nextval on another node relies on this wait. Safety does not, so the timeout is short.
     """
-    answers, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
+    acks, owner = session.instance.catalog.sequences.give_up(session.sequences.spares), session.lock_owner
     if owner.releasing is not None:
-        answers.append(owner.releasing)
+        acks.append(owner.releasing)
         if not owner.shared:
             owner.releasing = None
-    if not all(answer.done() for answer in answers):
-        await asyncio.wait(answers, timeout=DECISION_SECONDS)
+    if not all(ack.done() for ack in acks):
+        await asyncio.wait(acks, timeout=DECISION_SECONDS)
 
 
-def keep_tables(session: SessionState, change: LoneChange) -> None:
+def keep_table_locks(session: SessionState, change: LoneChange) -> None:
     """Hold the table locks of an undecided single-row write until it is decided, while the session continues."""
     owner, session.lock_owner = session.lock_owner, LockOwner(session.process_id)
     locks = session.instance.catalog.locks

@@ -80,7 +80,7 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
     return True
 
 
-async def is_failed_repetition(session: SessionState, error: DatabaseError) -> bool:
+async def is_failed_duplicate(session: SessionState, error: DatabaseError) -> bool:
     """Whether `error` occurred in a transaction whose key is already committed, so that the work is already done.
 
     For example, a retried INSERT fails on the row that its first attempt committed. Raises: QueryError 22023 if the key
@@ -114,9 +114,9 @@ def _record_key(session: SessionState) -> bytes:
     return commit_key_record(session.database, session.user, session.settings.commit_key)
 
 
-def _tables_locked(session: SessionState, least: TableLockMode) -> tuple[int, ...]:
+def _tables_locked(session: SessionState, min_mode: TableLockMode) -> tuple[int, ...]:
     held = session.lock_owner.held
-    return tuple(sorted(t for t, modes in held.items() if modes >= 1 << least))
+    return tuple(sorted(t for t, modes in held.items() if modes >= 1 << min_mode))
 
 
 def _check_same(session: SessionState, transaction: Transaction, key: str, found: Committed) -> None:

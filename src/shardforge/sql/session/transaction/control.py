@@ -90,7 +90,7 @@ class TransactionControl(SessionState):
         Returns False, with nothing changed, if there is more to do. The caller must then await `commit` or `rollback`.
         """
         transaction = self._transaction
-        if self.status == "E" or not self.settings.fast_paths or self._has_more_to_end():
+        if self.status == "E" or not self.settings.fast_paths or self._needs_async_end():
             return False
         if transaction is not None and not transaction.is_private:
             return False
@@ -99,12 +99,12 @@ class TransactionControl(SessionState):
         run_to_end(self._end_private, committed)
         return True
 
-    def _has_more_to_end(self) -> bool:
+    def _needs_async_end(self) -> bool:
         """Whether ending the transaction closes a cursor, or requires notifying other sessions or processes."""
         if self.cursors or self.overlay is not None or self.advisory.transactional:
             return True
         channels = self.channels
-        return channels.changed or bool(channels.deliveries) or self.lock_owner.shared or self._has_to_give_back()
+        return channels.changed or bool(channels.deliveries) or self.lock_owner.shared or self._has_pending_releases()
 
     def _end_private(self, committed: bool) -> None:
         transaction, self._transaction = self._transaction, None
@@ -124,14 +124,14 @@ class TransactionControl(SessionState):
         Returns False if some remaining step needs waiting. `commit` then does the rest.
         """
         self._reset(committed=True)
-        if self.advisory.transactional or self.channels.deliveries or self._has_to_give_back():
+        if self.advisory.transactional or self.channels.deliveries or self._has_pending_releases():
             return False
         self.advisory.journal.clear()
         self.has_lasting_effects = self.has_committed = True
         self.instance.telemetry.committed(self.counts)
         return True
 
-    def conclude_alone(self) -> None:
+    def conclude_lone_change(self) -> None:
         """End the implicit transaction after a shard's leader has committed its single-row write (a `RoutedChange`).
 
         If a function in the statement has begun a transaction in the session, that transaction ends as usual.
@@ -233,10 +233,10 @@ class TransactionControl(SessionState):
             await end_cursors(self.cursors, committed=committed)
         if self.channels.deliveries:
             await self.channels.delivered()
-        if self._has_to_give_back():
+        if self._has_pending_releases():
             await commit.given_back(self)
 
-    def _has_to_give_back(self) -> bool:
+    def _has_pending_releases(self) -> bool:
         """Whether the session has table locks or unused sequence values to return to other processes."""
         return self.lock_owner.releasing is not None or bool(self.sequences.spares.by_storage)
 

@@ -58,7 +58,7 @@ class SessionNumbers:
     def _is_standby(self) -> bool:
         return self._session.instance.live.role is ClusterRole.STANDBY
 
-    def _reads_on_after(self, error: DatabaseError) -> bool:
+    def _may_fall_back(self, error: DatabaseError) -> bool:
         """Whether a read may use the next unassigned number as a fallback, after this error has prevented a cut.
 
         That is allowed when the disk is full (53100), and for a stale read without a quorum. Several versions of a row
@@ -83,7 +83,7 @@ class SessionNumbers:
         """Return the statement's snapshot as a pg_snapshot value."""
         transaction = self._transaction()
         if self._snapshot[:2] != (transaction.id, transaction.snapshot):
-            self._check_known("pg_current_snapshot")
+            self._refuse_on_standby("pg_current_snapshot")
             timestamp = wait_here(transaction.read_timestamp())
             end, running = wait_here(self._client.ask(SNAPSHOT, timestamp))
             text = f"{min(running, default=end)}:{end}:{','.join(map(str, running))}"
@@ -92,10 +92,10 @@ class SessionNumbers:
 
     def status(self, number: int) -> Status:
         """Return the current status of the transaction with this number."""
-        self._check_known("pg_xact_status")
+        self._refuse_on_standby("pg_xact_status")
         return wait_here(self._client.ask(STATUS, number))
 
-    def _check_known(self, function: str) -> None:
+    def _refuse_on_standby(self, function: str) -> None:
         """Reject the function on a standby cluster, which does not know which transactions are running."""
         takes_long()
         if self._is_standby:
@@ -116,7 +116,7 @@ class SessionNumbers:
         try:
             return await self._client.ask(NEXT, timestamp)
         except DatabaseError as error:
-            if not self._reads_on_after(error):
+            if not self._may_fall_back(error):
                 raise
         return await self._client.next_seen() + 1
 
@@ -125,8 +125,8 @@ class SessionNumbers:
     def xmins(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
         """Return the xmin of stored rows that the statement has just read, at its snapshot or under their locks."""
         takes_long()
-        own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
-        others = [key for key, _ in pairs if key not in own]
+        own_keys = wait_here(_own_written_keys(self._transaction(), [key for key, _ in pairs]))
+        others = [key for key, _ in pairs if key not in own_keys]
         numbers = wait_here(self._committed(table, others, are_locked=are_locked))
         return [numbers[key] % EPOCH if key in numbers else self._own_xmin(value) for key, value in each(pairs)]
 
@@ -136,7 +136,7 @@ class SessionNumbers:
         The transaction's own uncommitted rows get a timestamp above all others.
         """
         takes_long()
-        own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
+        own = wait_here(_own_written_keys(self._transaction(), [key for key, _ in pairs]))
         times = wait_here(self._commit_times(table, [key for key, _ in pairs if key not in own], are_locked=are_locked))
         return [times.get(key, _UNCOMMITTED) for key, _ in each(pairs)]
 
@@ -158,7 +158,7 @@ class SessionNumbers:
 
     async def _commit_times(self, table: Table, rows: Sequence[bytes], *, are_locked: bool) -> dict[bytes, Timestamp]:
         """Return the commit timestamps of stored rows, or {} if this transaction created the table's storage."""
-        shown = await self._shown_at(table) if rows else None
+        shown = await self._visible_since(table) if rows else None
         if shown is None:
             return {}
         versions = await (_locked_versions if are_locked else _seen_versions)(self._transaction(), rows)
@@ -172,7 +172,7 @@ class SessionNumbers:
         try:
             return await self._numbers(times, are_locked=are_locked)
         except DatabaseError as error:
-            if not self._reads_on_after(error):
+            if not self._may_fall_back(error):
                 raise
             is_full = error.sqlstate == "53100"
         numbers = dict.fromkeys(rows, await self._client.next_seen())
@@ -189,7 +189,7 @@ class SessionNumbers:
         outdated = set(times) if is_standby else set() if are_locked else await _replaced(transaction, entries)
         return {key: entry.number - (key in outdated) for key, entry in entries.items()}
 
-    async def _shown_at(self, table: Table) -> int | None:
+    async def _visible_since(self, table: Table) -> int | None:
         """Return the commit timestamp at which the table's storage became visible, or None if it is not committed.
 
         A bulk load stores its rows with earlier timestamps than this.
@@ -213,7 +213,7 @@ async def _written(transaction: Transaction, key: bytes) -> bytes | None:
     return values[key] if key in values else (await transaction.intents_on([key])).get(key)
 
 
-async def _own_among(transaction: Transaction, keys: Sequence[bytes]) -> set[bytes]:
+async def _own_written_keys(transaction: Transaction, keys: Sequence[bytes]) -> set[bytes]:
     """Return the keys for which the running statement sees a write of its own transaction."""
     if not transaction.has_written:
         return set()

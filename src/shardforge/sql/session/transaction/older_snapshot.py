@@ -34,11 +34,11 @@ from shardforge.txn.coordinator import Isolation
 def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> Prepared:
     """Replan the statement without indexes newer than the snapshot. Raises: 40001 if a table's storage is newer."""
     _check_detached(session, prepared.locks, snapshot)
-    without = without_newer_indexes(session, prepared.locks, snapshot)
-    if without is None:
+    older_catalog = without_newer_indexes(session, prepared.locks, snapshot)
+    if older_catalog is None:
         return prepared
-    again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, without, prepared.variables)
-    return session.runner.with_partitions(again, prepared.chosen_for, without)
+    again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, older_catalog, prepared.variables)
+    return session.runner.with_partitions(again, prepared.chosen_for, older_catalog)
 
 
 def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp) -> None:
@@ -50,8 +50,8 @@ def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: T
         former = catalog.table_by_id(oid) if timestamp > snapshot else None
         if former is None or not any(part.id in held for part in with_partitions(catalog, former)):
             continue
-        above = {table.id for table in lineage(catalog, catalog.table_by_id(parent))}
-        if any(use.table in above for use in uses):
+        ancestors = {table.id for table in lineage(catalog, catalog.table_by_id(parent))}
+        if any(use.table in ancestors for use in uses):
             detail = f'Partition "{former.name}" was detached after the transaction\'s snapshot.'
             raise serialization_failure(detail, cause="DDL")
 

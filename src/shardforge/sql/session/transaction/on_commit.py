@@ -57,13 +57,13 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
     if session.lock_owner.held or session.overlay is not None:
         schema = temporary.schema_of(session)
         if schema:
-            await _obey(session, transaction, schema)
+            await _apply_on_commit(session, transaction, schema)
     if session.overlay is not None and session.passes_gate:  # internal rewrites change no published value
         with transaction.as_of_now():
             await finish_journal(Ddl(_LastDdl(session, transaction)))
 
 
-async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:
+async def _apply_on_commit(session: SessionState, transaction: Transaction, schema_name: str) -> None:
     catalog, locks, fast_paths = session.catalog, session.instance.catalog.locks, session.settings.fast_paths
     schema = catalog.schema_by_name(schema_name)
     assert schema is not None, "checked by the caller"

@@ -14,35 +14,35 @@ from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.txn.coordinator import Isolation
 
-REPETITIONS_MAX: Final = 8
+RETRIES_MAX: Final = 8
 
 
 async def repeated[T](
     session: TransactionControl,
     failure: DatabaseError,
-    take_back: Callable[[], bool],
-    again: Callable[[], Awaitable[T]],
+    discard_results: Callable[[], bool],
+    retry: Callable[[], Awaitable[T]],
 ) -> T:
-    """Retry a failed statement with `again` while its error is retryable, and return the result.
+    """Retry a failed statement with `retry` while its error is retryable, and return the result.
 
-    `take_back` discards the statement's unsent results. It returns False if the statement was not alone in its
+    `discard_results` discards the statement's unsent results. It returns False if the statement was not alone in its
     transaction, or if the client may have seen a result. Raises the last error.
     """
-    repetitions = 0
+    retries = 0
     while True:
         failure = await session.cause_of(failure)
-        if repetitions == REPETITIONS_MAX or not _may_repeat(session, failure) or not take_back():
+        if retries == RETRIES_MAX or not _may_retry(session, failure) or not discard_results():
             raise failure
-        repetitions += 1
+        retries += 1
         await session.rollback()
         session.notices.clear()
         try:
-            return await again()
+            return await retry()
         except DatabaseError as error:
             failure = error
 
 
-def _may_repeat(session: TransactionControl, failure: DatabaseError) -> bool:
+def _may_retry(session: TransactionControl, failure: DatabaseError) -> bool:
     """Whether retrying the statement is safe and may succeed.
 
     A 40001 raised by a user's function is a QueryError, and is not retried. Neither is a missing leader, for which the

@@ -112,7 +112,7 @@ class Savepoints:
         session.instance.catalog.locks.release_since(session.lock_owner, savepoint.tables)
         await self._advisory.rollback_to(savepoint.advisory)
         if self._session.open_transaction is not None:
-            await self._session.open_transaction.row_locks.wait_until_freed()
+            await self._session.open_transaction.row_locks.wait_for_releases()
         for cursor in [one for one in session.cursors.values() if one not in savepoint.cursors]:
             del session.cursors[cursor.name]
             await cursor.close()

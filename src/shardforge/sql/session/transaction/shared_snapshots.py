@@ -61,7 +61,7 @@ async def adopt(session: SessionState, savepoints: Savepoints, identifier: str) 
     check_importing(session, savepoints)
     found = _IDENTIFIER.fullmatch(identifier)
     exporter, timestamp = (0, 0) if found is None else (int(found[1], 16), int(found[2], 16))
-    database = found and await EXPORTER.ask_home(session.instance, exporter, (exporter, timestamp))
+    database = found and await EXPORTER.ask_session_owner(session.instance, exporter, (exporter, timestamp))
     if not database:
         raise QueryError(f'invalid snapshot identifier: "{identifier}"', "22023")
     if database != session.database:

@@ -20,7 +20,7 @@ class TransactionTimer:
 
     def __init__(self, session: Process) -> None:
         self._session = session
-        self._alarm: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self.terminate: Callable[[TransactionError], None] | None = None
         """Terminates a client's session. It is None for internal sessions, which have no limit."""
         session.settings.on_transaction_timeout = self._apply_setting
@@ -30,21 +30,21 @@ class TransactionTimer:
         self.stop()
         milliseconds = self._session.settings.transaction_timeout_ms
         if milliseconds and self.terminate is not None:
-            self._alarm = asyncio.get_running_loop().call_later(milliseconds / 1000, self._ring)
+            self._timer = asyncio.get_running_loop().call_later(milliseconds / 1000, self._on_timeout)
 
     def stop(self) -> None:
         """Cancel the timeout of the current transaction."""
-        if self._alarm is not None:
-            self._alarm.cancel()
-            self._alarm = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def _apply_setting(self) -> None:
         """As in PostgreSQL, SET can start or stop the timer, but does not reschedule a running one."""
-        if self._alarm is None or not self._session.settings.transaction_timeout_ms:
+        if self._timer is None or not self._session.settings.transaction_timeout_ms:
             self.restart()
 
-    def _ring(self) -> None:
-        session, self._alarm = self._session, None
+    def _on_timeout(self) -> None:
+        session, self._timer = self._session, None
         # A replication stream is not a transaction.
         streams = any(sending.streams for sending in session.sending.values())
         if self.terminate is not None and (session.in_block or (session.state == "active" and not streams)):

@@ -56,7 +56,7 @@ def _operators() -> dict[int, str]:
     return {row.oprcode: row.oprname for source in sorted(EVERY, reverse=True) for row in pgdata.operators(source)}
 
 
-def _spelled(proc: int) -> str:
+def _operator_text(proc: int) -> str:
     """A function's operator as stored text spells it. An extension's operator is qualified by the function's oid."""
     name = _operator_of(proc) or "="
     return f"OPERATOR({STORED_EXTENSION}{proc}.{name})" if proc in pgdata.EXTENSION_OIDS else name
@@ -132,7 +132,7 @@ class _Printer:
             case tree.Const(value=Array(dims=(_,), lower=(1,)) | Record()) if (
                 e.type in COMPOSITE_OIDS
             ):  # as one literal, its enum labels and oids would be hidden
-                return self.show(_by_parts(e.value, e.type))
+                return self.show(_as_constructor(e.value, e.type))
             case tree.Const():
                 return constant_text(e.value, e.type, e.typmod)
             case tree.ColumnRef():
@@ -177,7 +177,7 @@ class _Printer:
             case tree.Subscript():
                 return self._subscript(e)
             case tree.ScalarArrayOp():
-                operator = _spelled(e.proc)
+                operator = _operator_text(e.proc)
                 word = "ANY" if e.use_or else "ALL"
                 left, right = self.show(e.left), self.show(e.array)
                 return f"({left} {operator} {word} ({right}))"
@@ -187,9 +187,9 @@ class _Printer:
             case tree.RowCompare():
                 return f"({self._fields(e.left)} {e.op} {self._fields(e.right)})"
             case _:
-                return self._of_documents(e)
+                return self._xml_or_json(e)
 
-    def _of_documents(self, e: tree.Expression) -> str:
+    def _xml_or_json(self, e: tree.Expression) -> str:
         match e:
             case tree.XmlValue():
                 return self._xml(e)
@@ -221,12 +221,12 @@ class _Printer:
         operator = _operator_of(e.proc)
         if operator is not None and len(e.args) == 2:
             left, right = self.show(e.args[0]), self.show(e.args[1])
-            return f"({left} {_spelled(e.proc)} {right})"
+            return f"({left} {_operator_text(e.proc)} {right})"
         if operator is not None and len(e.args) == 1:
             operand = self.show(e.args[0])
             if operator == "-" and operand.replace(".", "").isdigit():  # the sign would become part of the literal
                 operand = f"'{operand}'::{format_type(e.args[0].type)}"
-            return f"({_spelled(e.proc)} {operand})"
+            return f"({_operator_text(e.proc)} {operand})"
         special = _SQL_SYNTAX.get(e.name)
         if special is not None and e.proc < FIRST_USER_OID:
             return special(self, e)
@@ -288,8 +288,8 @@ class _Printer:
         named = [f"{self.show(value)} AS {quote_identifier(sql_name(name))}" for value, name in pairs]
         if named and e.kind == "element":
             named = [f"XMLATTRIBUTES({', '.join(named)})"]
-        own = [f"NAME {quote_identifier(sql_name(e.name))}"] if e.name else []
-        return f"XML{e.kind.upper()}({', '.join([*own, *named, *args])})"
+        name_clause = [f"NAME {quote_identifier(sql_name(e.name))}"] if e.name else []
+        return f"XML{e.kind.upper()}({', '.join([*name_clause, *named, *args])})"
 
     def _boolean(self, e: tree.BoolOp) -> str:
         if e.op == "not":
@@ -341,14 +341,14 @@ def _as_in_0_6(e: Any) -> tree.Expression | None:
         case tree.RowExpr(whole=False) if e.type in ROW_OIDS:
             simpler = replace(e, type=RECORD)
         case tree.Const(value=Array(dims=(_,), lower=(1,))) if element_of(e.type) in REG_TYPES:
-            return _by_parts(e.value, e.type)
+            return _as_constructor(e.value, e.type)
         case _:
             return None
-    below: tree.Expression = walk.rewrite(simpler, _as_in_0_6)
-    return below
+    rewritten: tree.Expression = walk.rewrite(simpler, _as_in_0_6)
+    return rewritten
 
 
-def _by_parts(value: Array | Record, oid: int) -> tree.Expression:
+def _as_constructor(value: Array | Record, oid: int) -> tree.Expression:
     if isinstance(value, Record):
         return tree.RowExpr(tuple(map(tree.Const, value, value.types)), value.names, oid)
     return tree.ArrayExpr(tuple(tree.Const(element, element_of(oid)) for element in value.elements), oid)
@@ -364,8 +364,8 @@ def _extract(printer: _Printer, e: tree.Call) -> str:
 def _timezone(printer: _Printer, e: tree.Call) -> str:
     if len(e.args) == 1:
         return f"({printer.show(e.args[0])} AT LOCAL)"
-    zone, moment = e.args
-    return f"({printer.show(moment)} AT TIME ZONE {printer.show(zone)})"
+    zone, timestamp = e.args
+    return f"({printer.show(timestamp)} AT TIME ZONE {printer.show(zone)})"
 
 
 def _keyword(text: str) -> Callable[[_Printer, tree.Call], str]:

@@ -55,7 +55,7 @@ __all__ = ["Style", "body_text", "expression_text", "policy_text", "rule_text", 
 _REGISTERED = (comparisons,)
 """Modules that register their printers when they are imported. The query modules import the others."""
 _SIDES = ("old", "new")
-_ALONE, _PLAIN = ExpressionContext(), Style()
+_NO_CONTEXT, _PLAIN = ExpressionContext(), Style()
 BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""
 
@@ -86,10 +86,10 @@ def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
         names = [column.name for column in relation.columns if not column.hidden]
         return finished(query_text(p, node, names=names, rows=_SIDES)) + ";"
     except QueryError as error:
-        return f" {_as_stored(reader, view.query, error)};"
+        return f" {_fallback_text(reader, view.query, error)};"
 
 
-def _as_stored(reader: Reader, text: str, error: QueryError) -> str:
+def _fallback_text(reader: Reader, text: str, error: QueryError) -> str:
     """Fall back to the stored text, so that a definition that cannot be bound or printed does not abort a dump."""
     if not is_unbound(error):
         raise error
@@ -101,7 +101,7 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
     try:
         p, node = _bound_query(reader, query, style)
     except QueryError as error:
-        return _as_stored(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
+        return _fallback_text(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
     select = node["SelectStmt"]
     # The table has an alias only if it was renamed.
     alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")
@@ -119,51 +119,51 @@ def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], de
     return Scope(outer.shared, outer)
 
 
-def expression_text(reader: Reader, stored: str, place: ExpressionContext = _ALONE, style: Style = _PLAIN) -> str:
+def expression_text(reader: Reader, stored: str, place: ExpressionContext = _NO_CONTEXT, style: Style = _PLAIN) -> str:
     """An expression of a table, a domain or a parameter."""
     if not has_bindings(stored):  # not cached: its names are resolved with the reader's privileges
         return _expression_text(reader, stored, place, style)
     texts, key = texts_for(reader), (stored, 0 if place.table is None else place.table.id, style)
-    known = texts.get(key)
-    if known is None or known[0] != place:
-        known = place, _expression_text(reader, stored, place, style)
+    cached = texts.get(key)
+    if cached is None or cached[0] != place:
+        cached = place, _expression_text(reader, stored, place, style)
         if len(texts) < TEXTS_MAX:
-            texts[key] = known
-    return known[1]
+            texts[key] = cached
+    return cached[1]
 
 
-def _expression_text(reader: Reader, stored: str, place: ExpressionContext, style: Style) -> str:
+def _expression_text(reader: Reader, stored: str, context: ExpressionContext, style: Style) -> str:
     if has_bindings(stored):
         node, row = expression_tree(stored), STORED_ROW
     else:
-        stored = stored if place.table is None else visible_row(stored, place.table)
+        stored = stored if context.table is None else visible_row(stored, context.table)
         if not style.pretty:  # the legacy format is already the non-pretty form
             return reader.with_names(stored) if style.exact else reader.visible(stored)
-        node, row = None, "" if place.table is None else place.table.name
+        node, row = None, "" if context.table is None else context.table.name
     try:
-        return _printed_expression(reader, node or _by_names(reader, stored), place, row, style)
+        return _printed_expression(reader, node or _parse_legacy(reader, stored), context, row, style)
     except QueryError as error:
-        return _as_stored(reader, sql_of(stored), error)
+        return _fallback_text(reader, sql_of(stored), error)
 
 
-def _by_names(reader: Reader, stored: str) -> Node:
+def _parse_legacy(reader: Reader, stored: str) -> Node:
     definition = Definition()
     definition.has_all_casts = True
     return parsed_expression(reader.with_names(stored), definition)
 
 
-def _printed_expression(reader: Reader, node: Node, place: ExpressionContext, row: str, style: Style) -> str:
+def _printed_expression(reader: Reader, node: Node, context: ExpressionContext, row: str, style: Style) -> str:
     """`row` is the name by which the tree refers to its table."""
-    env, table = _printing_environment(reader), place.table
+    env, table = _printing_environment(reader), context.table
     env.keep_conversions = True
     scope, p = Scope(Shared(env)), Printer(reader, env, style, definition_of(*node.values()), stored=True)
     scope.shared.silent, rows = 1, []
     if table is not None:
         p.in_domain = not table.id
-        rows = [(side, side) for side in _SIDES] if place.of_trigger else [(row, table.name)]
+        rows = [(side, side) for side in _SIDES] if context.of_trigger else [(row, table.name)]
         scope.namespace += [open_row(scope, table, name, new_row(scope.shared, table)) for name, _ in rows]
-    resolve_unknown(scope, bind_in(scope, node, "trigger" if place.of_trigger else "check"), None)
-    with p.ranges.query([], rows), p.qualifying(place.of_trigger), p.indented(STEP * place.of_trigger):
+    resolve_unknown(scope, bind_in(scope, node, "trigger" if context.of_trigger else "check"), None)
+    with p.ranges.query([], rows), p.qualifying(context.of_trigger), p.indented(STEP * context.of_trigger):
         return finished(p.hidden(node).text)
 
 
@@ -195,7 +195,7 @@ def _rule_part(
     try:
         return _printed_rule_part(reader, relation, rule, text, style, is_condition=is_condition)
     except QueryError as error:
-        return " " * (not is_condition) + _as_stored(reader, text, error)
+        return " " * (not is_condition) + _fallback_text(reader, text, error)
 
 
 def _printed_rule_part(
@@ -232,7 +232,7 @@ def body_text(reader: Reader, routine: Routine, bound: Callable[[BindEnvironment
                 return f"RETURN {output.term.text}"
             texts.append(query_text(p, node, named=False))
     except QueryError as error:
-        return _as_stored(reader, standard_body(routine), error)
+        return _fallback_text(reader, standard_body(routine), error)
     return (
         finished("BEGIN ATOMIC\n" + "".join(f"{text};\n" for text in texts) + "END")
         if texts

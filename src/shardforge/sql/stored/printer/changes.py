@@ -105,13 +105,13 @@ def _when(p: Printer, clause: Node, kind: str, columns: Sequence[str]) -> str:
     if "values" not in clause:
         return f"{text}INSERT DEFAULT VALUES"
     values = row_texts(p, {"List": {"items": clause["values"]}})
-    names = [_assigned(p, item["ResTarget"]) for item in clause.get("targetList", [])]
+    names = [_assignment_target(p, item["ResTarget"]) for item in clause.get("targetList", [])]
     text += f"INSERT ({', '.join(names) or names_text(columns[: len(values)])}) "
     text += _OVERRIDING.get(clause.get("override", ""), "")
     return f"{text}{p.clause(' VALUES (', HALF_STEP)}{', '.join(values)})"
 
 
-def _assigned(p: Printer, target: Node) -> str:
+def _assignment_target(p: Printer, target: Node) -> str:
     """A column that is assigned to, or a part of one."""
     text = quote_identifier(target["name"])
     for step in target.get("indirection", []):
@@ -131,28 +131,28 @@ def _inserted(p: Printer, node: Node, columns: Sequence[str]) -> str:
         source = f"{p.clause('VALUES (', 2)}{', '.join(row_texts(p, lists[0]))})"
     else:
         source = values_text(p, lists) if lists else query_text(p, node["selectStmt"], named=False)
-    names = [_assigned(p, item["ResTarget"]) for item in node.get("cols", [])]
+    names = [_assignment_target(p, item["ResTarget"]) for item in node.get("cols", [])]
     names = names or [quote_identifier(name) for name in columns[: len(unprinted_outputs(p, select))]]
     return (f"({', '.join(names)}) " if names else "") + _OVERRIDING.get(node.get("override", ""), "") + source
 
 
 def _assignments(p: Printer, items: Sequence[Node]) -> str:
     texts: list[str] = []
-    together: list[str] = []
+    group_columns: list[str] = []
     query = ""
     for target in (item["ResTarget"] for item in items):
-        name, several = _assigned(p, target), target["val"].get("MultiAssignRef")
-        if several is None:
+        name, multi_assign = _assignment_target(p, target), target["val"].get("MultiAssignRef")
+        if multi_assign is None:
             texts.append(f"{name} = {_value(p, target['val'])}")
-        elif "RowExpr" in several["source"]:
-            member = list(members(p, several["source"]["RowExpr"]["args"]))[several["colno"] - 1]
+        elif "RowExpr" in multi_assign["source"]:
+            member = list(members(p, multi_assign["source"]["RowExpr"]["args"]))[multi_assign["colno"] - 1]
             texts.append(f"{name} = {member_term(p, member, shown=False).text}")
         else:
-            if several["colno"] == 1:  # each column has a copy of the subquery, but only the first is bound
-                together, query = [], query_text(p, several["source"]["SubLink"]["subselect"], named=False)
-            together.append(name)
-            if several["colno"] == several["ncolumns"]:
-                texts.append(f"({', '.join(together)}) = ({query})")
+            if multi_assign["colno"] == 1:  # each column has a copy of the subquery, but only the first is bound
+                group_columns, query = [], query_text(p, multi_assign["source"]["SubLink"]["subselect"], named=False)
+            group_columns.append(name)
+            if multi_assign["colno"] == multi_assign["ncolumns"]:
+                texts.append(f"({', '.join(group_columns)}) = ({query})")
     return ", ".join(texts)
 
 
@@ -183,8 +183,8 @@ def _arbiter(p: Printer, node: Node) -> str:
         is_bare = term.kind is Kind.COLUMN or (term.kind is Kind.CALL and "FuncCall" in node["expr"])
         text = term.text if is_bare else f"({term.text})"
     if "collation" in node:
-        kept = collation_of(p.writer_scope.shared, {"collname": node["collation"]}, None)
-        text += f" COLLATE {collation_name(p.reader.catalog, kept, p.reader.search_path)}"
+        stored_collation = collation_of(p.writer_scope.shared, {"collname": node["collation"]}, None)
+        text += f" COLLATE {collation_name(p.reader.catalog, stored_collation, p.reader.search_path)}"
     if "opclass" in node:
         text += " " + ".".join(quote_identifier(name) for name in strings(node["opclass"]) if name != "pg_catalog")
     return text

@@ -56,12 +56,12 @@ def _member(p: Printer, node: Node) -> Member:
 
 def _resolved(p: Printer, names: Sequence[str], left: Member, right: tree.Expression) -> tuple[tree.Call, str]:
     call = make_operator(p.writer_scope, names, left.value, right, None)
-    made = (call.args[0].type, call.args[1].type)
-    return call, _operator_name(p, names, left.value.type, right.type, made)
+    operand_types = (call.args[0].type, call.args[1].type)
+    return call, _operator_name(p, names, left.value.type, right.type, operand_types)
 
 
-def _operand(p: Printer, member: Member, made: tree.Expression) -> Term:
-    return member_term(p, member) if member.node is None else p.converted(member.node, made)
+def _operand(p: Printer, member: Member, coerced: tree.Expression) -> Term:
+    return member_term(p, member) if member.node is None else p.converted(member.node, coerced)
 
 
 def _applied(p: Printer, names: Sequence[str], left: Member, right: Member) -> _Applied:
@@ -113,16 +113,16 @@ def _plain(p: Printer, node: Node) -> Term:
     names, right = strings(node["name"]), node["rexpr"]
     if "lexpr" not in node:
         value = p.value(right)
-        [made] = make_operator(p.writer_scope, names, None, value, None).args
-        name = _operator_name(p, names, None, value.type, (None, made.type))
-        return Term(p.enclosed(f"{name} {p.operand(p.converted(right, made), Kind.OPERATOR)}"), Kind.OPERATOR)
+        [coerced] = make_operator(p.writer_scope, names, None, value, None).args
+        name = _operator_name(p, names, None, value.type, (None, coerced.type))
+        return Term(p.enclosed(f"{name} {p.operand(p.converted(right, coerced), Kind.OPERATOR)}"), Kind.OPERATOR)
     if "RowExpr" in node["lexpr"] and right.get("SubLink", {}).get("subLinkType") == "EXPR_SUBLINK":
-        left, name = _beside_query(p, names, node["lexpr"], p.value({"A_Expr": node}))
+        left, name = _subquery_left_side(p, names, node["lexpr"], p.value({"A_Expr": node}))
         return Term(f"({left} {name} ({query_text(p, right['SubLink']['subselect'], named=False)}))", Kind.TEST)
     return _compared(p, names, node["lexpr"], right)
 
 
-def _over_array(
+def _array_comparison(
     p: Printer,
     names: Sequence[str],
     left: Node,
@@ -132,27 +132,27 @@ def _over_array(
 ) -> Term:
     """`left op ANY (array)`; `text` prints the array in the type that the operator takes."""
     value = p.value(left)
-    made = make_array_operator(p.writer_scope, names, value, array, word == "ANY", None)
-    assert isinstance(made, tree.ScalarArrayOp), "that is what it makes"
+    array_op = make_array_operator(p.writer_scope, names, value, array, word == "ANY", None)
+    assert isinstance(array_op, tree.ScalarArrayOp), "that is what it makes"
     element = element_of(array.type) or oids.UNKNOWN
-    name = _operator_name(p, names, value.type, element, (made.left.type, element_of(made.array.type)))
-    a, b = (p.operand(term, Kind.OPEN) for term in (p.converted(left, made.left), text(made.array)))
+    name = _operator_name(p, names, value.type, element, (array_op.left.type, element_of(array_op.array.type)))
+    a, b = (p.operand(term, Kind.OPEN) for term in (p.converted(left, array_op.left), text(array_op.array)))
     return Term(p.enclosed(f"{a} {name} {word} ({b})"), Kind.OPEN)
 
 
 def _any_or_all(word: str, p: Printer, node: Node) -> Term:
     right = node["rexpr"]
 
-    def array(made: tree.Expression) -> Term:
-        term = p.converted(right, made)
+    def array(coerced: tree.Expression) -> Term:
+        term = p.converted(right, coerced)
         inner = right
         while "TypeCast" in inner:
             inner = inner["TypeCast"]["arg"]
         if "SubLink" in inner and term.kind is Kind.TEST:  # without a cast, it would parse as ANY (subquery)
-            return Term(f"{p.operand(term, Kind.OPEN)}::{p.reader.type_name(made.type)}", Kind.CLOSED)
+            return Term(f"{p.operand(term, Kind.OPEN)}::{p.reader.type_name(coerced.type)}", Kind.CLOSED)
         return term
 
-    return _over_array(p, strings(node["name"]), node["lexpr"], p.value(right), word, array)
+    return _array_comparison(p, strings(node["name"]), node["lexpr"], p.value(right), word, array)
 
 
 def _in_list(p: Printer, node: Node) -> Term:
@@ -167,13 +167,13 @@ def _in_list(p: Printer, node: Node) -> Term:
         listed = [item for item, is_listed in marked if is_listed]
         items = [item for item, is_listed in marked if not is_listed]
         array = next(part for part in walk.nodes(first.array) if isinstance(part, tree.ArrayExpr))
-        texts = [p.converted(item, made).text for item, made in zip(listed, array.elements, strict=True)]
+        texts = [p.converted(item, coerced).text for item, coerced in zip(listed, array.elements, strict=True)]
         written = Term(f"ARRAY[{', '.join(texts)}]", Kind.CLOSED)
 
-        def converted(made: tree.Expression) -> Term:
-            return written if made.type == array.type else p.cast(written, array.type, made.type)
+        def converted(coerced: tree.Expression) -> Term:
+            return written if coerced.type == array.type else p.cast(written, array.type, coerced.type)
 
-        terms.append(_over_array(p, names, left, array, "ALL" if names[-1] == "<>" else "ANY", converted))
+        terms.append(_array_comparison(p, names, left, array, "ALL" if names[-1] == "<>" else "ANY", converted))
     terms += [_compared(p, names, left, item) for item in items]
     return reduce(partial(_joined, p, Kind.AND if names[-1] == "<>" else Kind.OR), terms)
 
@@ -248,19 +248,19 @@ def _boolean_test(p: Printer, node: Node) -> Term:
 # ---- subqueries ----------------------------------------------------------------------------------
 
 
-def _beside_query(p: Printer, names: Sequence[str], left: Node, bound: tree.Expression) -> tuple[str, str]:
+def _subquery_left_side(p: Printer, names: Sequence[str], left: Node, bound: tree.Expression) -> tuple[str, str]:
     """The text of the left operand of a comparison with a subquery, and the operator."""
     assert isinstance(bound, tree.Subquery), "that is what the comparison becomes"
     texts, operators = [], []
     for member, output in zip(_row_members(p, left) or [_member(p, left)], bound.query.outputs, strict=True):
         call, name = _resolved(p, names, member, tree.Placeholder(output.type, output.typmod))
         term = _operand(p, member, call.args[0])
-        texts.append(term.text if len(bound.query.outputs) > 1 else _before_in(p, term))
+        texts.append(term.text if len(bound.query.outputs) > 1 else _subquery_operand(p, term))
         operators.append(name)
     return texts[0] if len(texts) == 1 else f"({', '.join(texts)})", operators[0]
 
 
-def _before_in(p: Printer, term: Term) -> str:
+def _subquery_operand(p: Printer, term: Term) -> str:
     """Parenthesize the left operand of a subquery comparison where needed.
 
     PostgreSQL never adds these parentheses, even if their absence changes the meaning.
@@ -280,5 +280,5 @@ def _subquery(p: Printer, node: Node) -> Term:
     if kind == "EXISTS":
         return Term(f"(EXISTS ({query}))", Kind.TEST)
     names = strings(node["operName"]) if "operName" in node else ["="]
-    left, name = _beside_query(p, names, node["testexpr"], p.value({"SubLink": node}))
+    left, name = _subquery_left_side(p, names, node["testexpr"], p.value({"SubLink": node}))
     return Term(f"({left} {'IN' if (name, kind) == ('=', 'ANY') else f'{name} {kind}'} ({query}))", Kind.TEST)

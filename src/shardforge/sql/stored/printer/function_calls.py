@@ -78,47 +78,47 @@ def _call(p: Printer, node: Node) -> Term:
         given = {p.term(arg).text: p.shown(arg) for arg in node.get("args", []) if "NamedArgExpr" not in arg}
         text += " ORDER BY " + sort_keys(p, node["agg_order"], lambda key: given.get(p.term(key).text) or p.hidden(key))
     text = f"{name}({text}){filter_and_window(p, node)}"
-    own = p.reader.catalog.routines.get(found.row.oid)
-    return Term(text, Kind.CALL, domain=0 if own is None else own.routine.result_domain)
+    user_routine = p.reader.catalog.routines.get(found.row.oid)
+    return Term(text, Kind.CALL, domain=0 if user_routine is None else user_routine.routine.result_domain)
 
 
-def _name_and_arguments(p: Printer, node: Node, found: FunctionCandidate) -> tuple[str, str]:
+def _name_and_arguments(p: Printer, node: Node, candidate: FunctionCandidate) -> tuple[str, str]:
     texts, types, labels = [], [], []
-    own = p.reader.catalog.routines.get(found.row.oid)
-    has_domains = own is not None and any(parameter.domain for parameter in own.routine.parameters)
-    for item, declared in zip(node.get("args", []), found.types, strict=True):
+    user_routine = p.reader.catalog.routines.get(candidate.row.oid)
+    has_domains = user_routine is not None and any(parameter.domain for parameter in user_routine.routine.parameters)
+    for item, declared in zip(node.get("args", []), candidate.types, strict=True):
         named = item.get("NamedArgExpr")
         arg = item if named is None else named["arg"]
-        made = p.placed(arg)
-        text = p.converted(arg, made, keeps_domain=has_domains or declared in _TAKES_DOMAINS).text
+        coerced = p.placed(arg)
+        text = p.converted(arg, coerced, keeps_domain=has_domains or declared in _TAKES_DOMAINS).text
         if named is not None:
             labels.append(named["name"])
             text = f"{quote_identifier(named['name'])} => {text}"
         texts.append(text)
-        types.append(made.type)
+        types.append(coerced.type)
     variadic = bool(node.get("func_variadic"))
-    if found.spread and found.row.provariadic != oids.ANY and (array := array_type_of(types[-1])):
-        texts[-found.spread :] = [f"ARRAY[{', '.join(texts[-found.spread :])}]"]
-        types[-found.spread :], variadic = [array], True
-    if variadic and found.row.provariadic:
+    if candidate.spread and candidate.row.provariadic != oids.ANY and (array := array_type_of(types[-1])):
+        texts[-candidate.spread :] = [f"ARRAY[{', '.join(texts[-candidate.spread :])}]"]
+        types[-candidate.spread :], variadic = [array], True
+    if variadic and candidate.row.provariadic:
         texts[-1] = f"VARIADIC {texts[-1]}"
-    return _function_name(p, found.row, types, labels, variadic=variadic), ", ".join(texts)
+    return _function_name(p, candidate.row, types, labels, variadic=variadic), ", ".join(texts)
 
 
 def _cast_or_field(p: Printer, node: Node) -> Term:
     """Print a call that resolved to no function: a cast written `type(value)`, or a field written `field(row)`."""
     names, [arg] = strings(node["funcname"]), node["args"]
-    source, made = p.value(arg), p.value({"FuncCall": node})
+    source, result = p.value(arg), p.value({"FuncCall": node})
     term = p.hidden(arg)
-    if is_row_type(source.type) and made.type != source.type:
+    if is_row_type(source.type) and result.type != source.type:
         row = term.text.removesuffix(".*") if term.kind is Kind.WHOLE_ROW else f"({term.text})"
         is_column, name = term.kind is Kind.WHOLE_ROW, p.field_names(source).get(names[-1], names[-1])
         return Term(f"{row}.{quote_identifier(name)}", Kind.COLUMN if is_column else Kind.FIELD, name)
     target, _ = lookup_type(p.writer_scope.shared, names, None)
     domain = target if target in DOMAIN_OIDS else 0
-    if source.type in (oids.UNKNOWN, made.type) and term.domain == domain:
+    if source.type in (oids.UNKNOWN, result.type) and term.domain == domain:
         return term
-    return p.cast(term, source.type, made.type, domain=domain)
+    return p.cast(term, source.type, result.type, domain=domain)
 
 
 def filter_and_window(p: Printer, node: Node) -> str:
@@ -243,13 +243,13 @@ def _xml(p: Printer, node: Node) -> Term:
         text = p.hidden(args[0]).text
         return Term(f"({text}) IS DOCUMENT" if p.style.pretty else f"{text} IS DOCUMENT", Kind.CLOSED)
     if word == "XMLPARSE":
-        keeps = args[1]["A_Const"]["boolval"].get("boolval")
-        text = f"{_xml_option(node)} {p.shown(args[0]).text} {'PRESERVE' if keeps else 'STRIP'} WHITESPACE"
+        preserves_space = args[1]["A_Const"]["boolval"].get("boolval")
+        text = f"{_xml_option(node)} {p.shown(args[0]).text} {'PRESERVE' if preserves_space else 'STRIP'} WHITESPACE"
         return Term(f"XMLPARSE({text})", Kind.CLOSED)
     if word == "XMLROOT":
         version = "NO VALUE" if args[1].get("A_Const", {}).get("isnull") else p.hidden(args[1]).text
-        alone = STANDALONE[args[2]["A_Const"]["ival"].get("ival", 0)]
-        return Term(f"XMLROOT({p.shown(args[0]).text}, VERSION {version}{alone})", Kind.CLOSED)
+        standalone = STANDALONE[args[2]["A_Const"]["ival"].get("ival", 0)]
+        return Term(f"XMLROOT({p.shown(args[0]).text}, VERSION {version}{standalone})", Kind.CLOSED)
     parts = [f"NAME {quote_identifier(node['name'])}"] if "name" in node else []
     named = ", ".join(_xml_value(p, item["ResTarget"]) for item in node.get("named_args", []))
     if named:

@@ -99,8 +99,8 @@ class RangeNames:
     ) -> Iterator[Level]:
         """Enter a query and name its FROM items. `rows` holds the (written name, preferred name) of its other rows."""
         level, before = Level(with_queries=ctes), set(self._taken)
-        for written, wanted in rows:
-            level.rows[written] = self._claim(wanted)
+        for written, preferred in rows:
+            level.rows[written] = self._claim(preferred)
         tops = [self._entry(level, item) for item in items]
         unique_using = any(_merges_by_expression(entry) for entry in level.entries)
         for entry in tops:
@@ -114,8 +114,8 @@ class RangeNames:
             self.levels.pop()
             self._taken = before
 
-    def _claim(self, wanted: str) -> str:
-        name = _unique(wanted, self._taken)
+    def _claim(self, preferred: str) -> str:
+        name = _unique(preferred, self._taken)
         self._taken.add(name)
         return name
 
@@ -140,24 +140,24 @@ class RangeNames:
                 entry.alias = UNNAMED_SUBQUERY
         else:
             entry.own = [column.name or _current_name(column) for column in entry.bound]
-        wanted = entry.alias or (item.alias if relation is None else relation.name)
-        entry.name = "" if wanted is None else self._claim(wanted)
+        preferred = entry.alias or (item.alias if relation is None else relation.name)
+        entry.name = "" if preferred is None else self._claim(preferred)
         entry.columns = [""] * len(entry.bound)
         self._entries[id(item)] = entry
-        for place, column in enumerate(entry.bound):
-            if entry.name or (None not in entry.sources[place] and column.source is None):
-                self._places[id(column)] = (entry, place)
+        for position, column in enumerate(entry.bound):
+            if entry.name or (None not in entry.sources[position] and column.source is None):
+                self._places[id(column)] = (entry, position)
         level.entries.append(entry)
         return entry
 
     def _name_using(self, level: Level, entry: Entry, reserved: Sequence[str], *, unique_using: bool) -> None:
         """Choose the USING names from the top down, because both inputs must use the same name for such a column."""
         entry.reserved = reserved
-        for place, sources in enumerate(entry.sources):
-            name, is_merged = entry.columns[place], None not in sources
+        for position, sources in enumerate(entry.sources):
+            name, is_merged = entry.columns[position], None not in sources
             if is_merged and not name:
-                wanted = entry.bound[place].name
-                name = entry.columns[place] = _unique(wanted, entry.columns, level.merged, reserved)
+                preferred = entry.bound[position].name
+                name = entry.columns[position] = _unique(preferred, entry.columns, level.merged, reserved)
                 if unique_using:
                     level.merged.add(name)
             if is_merged:
@@ -179,11 +179,11 @@ class RangeNames:
         taken = set(entry.columns)
         known = [bool(column.name) for column in entry.bound]
         # On a clash, rename the column added later.
-        for place in sorted(range(len(known)), key=lambda place: not known[place]):
-            if not entry.columns[place]:
-                wanted = entry.given[place] or entry.own[place]
-                entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
-                taken.add(entry.columns[place])
+        for position in sorted(range(len(known)), key=lambda position: not known[position]):
+            if not entry.columns[position]:
+                preferred = entry.given[position] or entry.own[position]
+                entry.columns[position] = _unique(preferred, taken, level.merged, entry.reserved)
+                taken.add(entry.columns[position])
 
     def entry_of(self, node: Node) -> Entry:
         """The entry for a node of a FROM clause. `node` is the inner dict, without the wrapper that names its type."""
@@ -204,8 +204,8 @@ class RangeNames:
             column = column.source
         if column is None:
             return self.row(referent), _current_name(referent.column)
-        entry, place = self._places[id(column)]
-        return entry.name, entry.columns[place]
+        entry, position = self._places[id(column)]
+        return entry.name, entry.columns[position]
 
     def is_with_query(self, name: str) -> bool:
         """Whether a WITH query shadows the relation of that name."""
@@ -227,8 +227,8 @@ def _sources(join: Entry, using: Sequence[str]) -> list[tuple[int | None, int | 
     left, right = ([column.name for column in side.bound] for side in join.sides)
     return [
         *((left.index(name), right.index(name)) for name in using),
-        *((place, None) for place, name in enumerate(left) if name not in using),
-        *((None, place) for place, name in enumerate(right) if name not in using),
+        *((position, None) for position, name in enumerate(left) if name not in using),
+        *((None, position) for position, name in enumerate(right) if name not in using),
     ]
 
 

@@ -67,8 +67,8 @@ def _cast_to(p: Printer, arg: Node, target: int, typmod: int, domain: int) -> Te
         return p.cast(term, target, target, domain=domain) if domain else term
     source = p.value(arg)
     if "CollateClause" in arg and (collatable(target) or source.type == oids.UNKNOWN):
-        below = _cast_to(p, arg["CollateClause"]["arg"], target, typmod, domain)
-        return p.collated(below, arg) if collatable(target) else below
+        inner = _cast_to(p, arg["CollateClause"]["arg"], target, typmod, domain)
+        return p.collated(inner, arg) if collatable(target) else inner
     if source.type == oids.UNKNOWN and "A_Const" in arg:
         term = p.literal(arg["A_Const"], coerce_type(p.writer_scope, source, target, typmod, IMPLICIT))
         if domain % 2:  # an array of a domain parses the literal directly
@@ -132,8 +132,8 @@ def _variable(p: Printer, value: tree.Expression) -> Term:
     name = p.parameters[value.index]
     if not name:
         return Term(f"${value.index + 1}", Kind.CLOSED)
-    beside_columns = any(level.entries or level.rows for level in p.ranges.levels)
-    return Term(quote_qualified(p.routine if beside_columns else None, name), Kind.CLOSED)
+    needs_qualifier = any(level.entries or level.rows for level in p.ranges.levels)
+    return Term(quote_qualified(p.routine if needs_qualifier else None, name), Kind.CLOSED)
 
 
 def _field(row: Term, name: str) -> Term:
@@ -152,24 +152,24 @@ def _selected(p: Printer, arg: Node, steps: Sequence[Node]) -> tuple[Term, tree.
     """A value with fields and subscripts selected from it, and its bound form."""
     term, value = p.term(arg), p.value(arg)
     pending: list[Node] = []
-    for place, step in enumerate(steps):
+    for position, step in enumerate(steps):
         if "String" in step:
             name = step["String"]["sval"]
-            now = p.field_names(value).get(name)
+            current_name = p.field_names(value).get(name)
             value = select_field(p.writer_scope, value, name, None)
-            term = _field(term, now) if now else call_on_row(p, term, value)
+            term = _field(term, current_name) if current_name else call_on_row(p, term, value)
             continue
         pending.append(step["A_Indices"])
-        if place + 1 == len(steps) or "A_Indices" not in steps[place + 1]:
+        if position + 1 == len(steps) or "A_Indices" not in steps[position + 1]:
             is_name = term.kind is Kind.FIELD or (term.kind is Kind.COLUMN and not p.in_domain)
             text = term.text if is_name else f"({term.text})"
             term = Term(text + subscripts(p, pending), Kind.SUBSCRIPT)
-            value = subscript(p.writer_scope, value, [_typed_bounds(p, one) for one in pending], None)
+            value = subscript(p.writer_scope, value, [_with_null_bounds(p, one) for one in pending], None)
             pending = []
     return term, value
 
 
-def _typed_bounds(p: Printer, indices: Node) -> Node:
+def _with_null_bounds(p: Printer, indices: Node) -> Node:
     """Copy a subscript with its bounds replaced by NULL, for binding it when only the result type is needed."""
     null = {"A_Const": {"isnull": True}}
     return {key: null if key in ("lidx", "uidx") else value for key, value in indices.items()}
@@ -208,26 +208,26 @@ def members(p: Printer, items: Sequence[Node]) -> Iterator[Member]:
                 yield Member(value, None, column(p, referent), referent.column.name)
         elif "A_Star" in steps[-1]:
             row, bound = _selected(p, item["A_Indirection"]["arg"], steps[:-1])
-            now = p.field_names(bound)
+            current_names = p.field_names(bound)
             for name, type_oid, typmod in known_fields(p.writer_scope.shared, bound) or ():
                 if name:
-                    yield Member(tree.Placeholder(type_oid, typmod), None, _field(row, now[name]), name)
+                    yield Member(tree.Placeholder(type_oid, typmod), None, _field(row, current_names[name]), name)
         elif "SetToDefault" in item:
             yield Member(tree.Placeholder(oids.UNKNOWN), None, p.term(item))
         else:
             yield Member(p.value(item), item)
 
 
-def member_term(p: Printer, member: Member, made: tree.Expression | None = None, *, shown: bool = True) -> Term:
-    """Print a member, converted to the type of `made`, or else as its context requires.
+def member_term(p: Printer, member: Member, coerced: tree.Expression | None = None, *, shown: bool = True) -> Term:
+    """Print a member, converted to the type of `coerced`, or else as its context requires.
 
     A whole row gets a cast, so that `t.*` does not expand to its columns when the text is parsed.
     """
     if member.node is None:
         assert member.term is not None, "a star stands for it"
         return member.term
-    if made is not None:
-        term = p.converted(member.node, made)
+    if coerced is not None:
+        term = p.converted(member.node, coerced)
     else:
         term = p.shown(member.node) if shown else p.hidden(member.node)
     if term.kind is Kind.WHOLE_ROW:

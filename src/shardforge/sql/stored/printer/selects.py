@@ -60,14 +60,14 @@ def query_text(
     with statement(p, node, node.get("fromClause", []), [(row, row) for row in rows]) as (level, text):
         if _is_set_operation(node):
             text += _set_operation(p, node, named=named, names=names)
-            return text + _last_clauses(p, node, level, None)
+            return text + _trailing_clauses(p, node, level, None)
         with p.indented(STEP):
             values = node if "valuesLists" in node else _renamed_values(node)
             if values is not None:
-                return text + _values(p, values, names) + _last_clauses(p, values, level, [])
+                return text + _values(p, values, names) + _trailing_clauses(p, values, level, [])
             outputs = outputs_of(p, node.get("targetList", []))
             text += _simple_select(p, node, outputs, named=named, names=names)
-            return text + _last_clauses(p, node, level, outputs)
+            return text + _trailing_clauses(p, node, level, outputs)
 
 
 @contextmanager
@@ -133,11 +133,11 @@ def outputs_of(p: Printer, items: Sequence[Node]) -> list[Output]:
 def outputs_text(p: Printer, start: str, outputs: Sequence[Output], *, named: bool, names: Sequence[str] = ()) -> str:
     """Append a select list to the text `start`."""
     text, was_long = start, False
-    for place, (term, own, _) in enumerate(outputs):
-        name = names[place] if place < len(names) else own
+    for index, (term, output_name, _) in enumerate(outputs):
+        name = names[index] if index < len(names) else output_name
         implied = term.core if term.kind is Kind.COLUMN else None if named or term.kind is Kind.WHOLE_ROW else UNNAMED
         item = term.text if name == implied else f"{term.text} AS {quote_identifier(name)}"
-        text += (p.appended(text, item, breaks=was_long) if place else " ") + item
+        text += (p.appended(text, item, breaks=was_long) if index else " ") + item
         was_long = BREAK in item[1:] or "\n" in item
     return text
 
@@ -156,8 +156,8 @@ def _renamed_values(node: Node) -> Node | None:
     targets = [item["ResTarget"] for item in node.get("targetList", [])]
     columns = [column_name(one["val"]) for one in targets if "ColumnRef" in one["val"] and "name" not in one]
     is_plain = node.keys() <= BARE_SELECT | {"targetList", "fromClause", "withClause"}
-    whole = len(columns) == len(targets) == len(values["valuesLists"][0]["List"]["items"])
-    return values if is_plain and whole and columns == strings(alias.get("colnames", [])) else None
+    has_all_columns = len(columns) == len(targets) == len(values["valuesLists"][0]["List"]["items"])
+    return values if is_plain and has_all_columns and columns == strings(alias.get("colnames", [])) else None
 
 
 def _values(p: Printer, node: Node, names: Sequence[str]) -> str:
@@ -211,10 +211,10 @@ def _key(p: Printer, node: Node, outputs: Sequence[Output]) -> str:
     """A key of ORDER BY, GROUP BY or DISTINCT ON. A reference to an output column is printed as its expression."""
     if id(next(iter(node.values()))) in p.meanings.values:
         return key_text(p, p.hidden(node), p.placed(node).type)
-    place = _place(node, [output.name for output in outputs])
-    term, _, type_oid = outputs[place]
+    index = _place(node, [output.name for output in outputs])
+    term, _, type_oid = outputs[index]
     if any(other.term != term and quote_identifier(other.name) == term.text for other in outputs):
-        return str(place + 1)  # the unqualified column would resolve to that other output
+        return str(index + 1)  # the unqualified column would resolve to that other output
     text = term.text.partition("::")[0] if term.kind is Kind.WHOLE_ROW else term.text
     return key_text(p, term._replace(text=text), type_oid)
 
@@ -256,7 +256,7 @@ def _set_members(item: Node) -> Iterator[Node]:
             yield member
 
 
-def _last_clauses(p: Printer, node: Node, level: Level, outputs: Sequence[Output] | None) -> str:
+def _trailing_clauses(p: Printer, node: Node, level: Level, outputs: Sequence[Output] | None) -> str:
     """ORDER BY, OFFSET, LIMIT and locking clauses. `outputs` is None for a set operation, and empty for VALUES."""
     text = ""
     if "sortClause" in node:
@@ -412,22 +412,22 @@ def _functions(p: Printer, entry: Entry) -> str:
     for function, *rest in (item["List"]["items"] for item in node["functions"]):
         calls.append((function, rest[0].get("List", {}).get("items", []) if rest else []))
     definitions = node.get("coldeflist", [])
-    arrays = [_unnested(p, function) if not own else None for function, own in calls]
-    alone = len(calls) == 1 and len(arrays[0] or "1") == 1
-    if alone and not ((definitions or calls[0][1]) and node.get("ordinality")):
+    arrays = [_unnested(p, function) if not column_defs else None for function, column_defs in calls]
+    is_single = len(calls) == 1 and len(arrays[0] or "1") == 1
+    if is_single and not ((definitions or calls[0][1]) and node.get("ordinality")):
         text, definitions = _table_function(p, calls[0][0]), definitions or calls[0][1]
     elif all(arrays):
         text = f"UNNEST({', '.join(array for some in arrays for array in some or ())})"
     else:
         texts: list[str] = []
-        for (function, own), some in zip(calls, arrays, strict=True):
-            listed = own or definitions
+        for (function, column_defs), some in zip(calls, arrays, strict=True):
+            listed = column_defs or definitions
             names = [item["ColumnDef"]["colname"] for item in listed]
             typed = f" AS {_typed_columns(p, listed, names)}" if listed else ""
             texts += [f"unnest({array})" for array in some] if some else [_table_function(p, function) + typed]
         text, definitions = f"ROWS FROM({', '.join(texts)})", []
     text += " WITH ORDINALITY" if node.get("ordinality") else ""
-    known = max((place for place, column in enumerate(entry.bound, 1) if column.name), default=None)
+    known = max((position for position, column in enumerate(entry.bound, 1) if column.name), default=None)
     columns = _typed_columns(p, definitions, entry.columns) if definitions else f"({names_text(entry.columns[:known])})"
     return f"{'LATERAL ' * _is_lateral(p, entry)}{text} {quote_identifier(entry.name)}{columns}"
 
@@ -438,8 +438,8 @@ def _unnested(p: Printer, function: Node) -> list[str] | None:
     if strings(call.get("funcname", []))[-1:] != ["unnest"]:
         return None
     found = p.meanings.functions.get(id(call))
-    is_own = found is None or (found.row.prosrc == "array_unnest" and found.row.prolang == "internal")
-    return [p.shown(arg).text for arg in call["args"]] if is_own else None
+    is_builtin = found is None or (found.row.prosrc == "array_unnest" and found.row.prolang == "internal")
+    return [p.shown(arg).text for arg in call["args"]] if is_builtin else None
 
 
 def _table_function(p: Printer, node: Node) -> str:
@@ -447,8 +447,8 @@ def _table_function(p: Printer, node: Node) -> str:
     term = p.term(node)
     if "TypeCast" not in node:
         return term.text
-    made = p.value(node)
-    return f"CAST({term.text} AS {p.reader.type_name(term.domain or made.type, -1 if term.domain else made.typmod)})"
+    value = p.value(node)
+    return f"CAST({term.text} AS {p.reader.type_name(term.domain or value.type, -1 if term.domain else value.typmod)})"
 
 
 def _typed_columns(p: Printer, definitions: Sequence[Node], names: Sequence[str]) -> str:
@@ -457,8 +457,8 @@ def _typed_columns(p: Printer, definitions: Sequence[Node], names: Sequence[str]
         oid, typmod, domain = written_type(p.writer_scope.shared, item["ColumnDef"]["typeName"])
         text = f"{quote_identifier(name)} {p.reader.type_name(domain or oid, -1 if domain else typmod)}"
         clause = item["ColumnDef"].get("collClause")
-        if clause is not None and (kept := collation_of(p.writer_scope.shared, clause, None)) != "default":
-            text += f" COLLATE {collation_name(p.reader.catalog, kept, p.reader.search_path)}"
+        if clause is not None and (stored_collation := collation_of(p.writer_scope.shared, clause, None)) != "default":
+            text += f" COLLATE {collation_name(p.reader.catalog, stored_collation, p.reader.search_path)}"
         texts.append(text)
     return f"({', '.join(texts)})"
 

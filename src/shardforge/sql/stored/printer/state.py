@@ -153,9 +153,9 @@ class Printer:
         if "CollateClause" in node:  # a cast goes below COLLATE
             inner = node["CollateClause"]["arg"]
             literal = self.value(inner).type == oids.UNKNOWN
-            below = self.shown(inner) if literal else self.converted(inner, made, keeps_domain=keeps_domain)
+            inner_term = self.shown(inner) if literal else self.converted(inner, made, keeps_domain=keeps_domain)
             read_as = self.placed(inner).type
-            return self.collated(below, node) if read_as == oids.UNKNOWN or collatable(read_as) else below
+            return self.collated(inner_term, node) if read_as == oids.UNKNOWN or collatable(read_as) else inner_term
         if source == oids.UNKNOWN and "A_Const" in node:
             return self.literal(node["A_Const"], made)
         term = self.term(node)
@@ -180,8 +180,8 @@ class Printer:
         if term.kind is Kind.CONSTANT and source == target and not domain:
             return Term(f"{term.core}::{name}", Kind.CALL)
         text = self.operand(term, Kind.OPEN) if self.style.pretty else f"({term.text})"
-        way = pathway(target, source, Coercion.EXPLICIT)
-        by_function = typmod >= 0 or (way.kind == "function" and not way.is_binary)
+        cast_path = pathway(target, source, Coercion.EXPLICIT)
+        by_function = typmod >= 0 or (cast_path.kind == "function" and not cast_path.is_binary)
         kind = Kind.CALL if by_function and not domain else Kind.CLOSED if term.is_closed else Kind.OPEN
         return Term(f"{text}::{name}", kind, domain=domain)
 

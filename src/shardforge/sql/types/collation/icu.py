@@ -28,7 +28,7 @@ _SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range
     "/usr/lib/libicucore.dylib": ""
 }
 """Maps each candidate system library to the suffix of its function names."""
-_ROOM_PER_UNIT: Final = 4
+_KEY_BYTES_PER_UNIT: Final = 4
 """The key bytes to allocate per UTF-16 code unit, which is enough for most texts."""
 _GROWTH_MAX: Final = 3
 """Case conversion increases the number of code units by at most this factor."""
@@ -139,7 +139,7 @@ def digest(library: Library, locale: str) -> str:
     return str(int.from_bytes(hashlib.sha256(key.raw).digest()[:8], "big"))
 
 
-def _units(text: str) -> bytes:
+def _to_utf16(text: str) -> bytes:
     return sliced.joined([piece.encode("utf-16-le") for piece in sliced.slices(text, sliced.PIECE)])
 
 
@@ -156,8 +156,8 @@ def key_function(library: Library, locale: str, *, deterministic: bool) -> Calla
     collator, key_of = _collator(library, locale), _key_of(library)
 
     def long_key(text: str) -> bytes:
-        units = _units(text)
-        room, needed = b"", len(units) // 2 * _ROOM_PER_UNIT
+        units = _to_utf16(text)
+        room, needed = b"", len(units) // 2 * _KEY_BYTES_PER_UNIT
         while needed > len(room):
             room = _room(needed)
             needed = on_thread(key_of, collator, units, len(units) // 2, room, len(room))
@@ -168,13 +168,13 @@ def key_function(library: Library, locale: str, *, deterministic: bool) -> Calla
         if len(text) > sliced.SMALL:
             return long_key(text)
         units = text.encode("utf-16-le")
-        size = len(units) // 2 * _ROOM_PER_UNIT + 16
-        made = ctypes.create_string_buffer(size)
-        needed = key_of(collator, units, len(units) // 2, made, size)
+        size = len(units) // 2 * _KEY_BYTES_PER_UNIT + 16
+        buffer = ctypes.create_string_buffer(size)
+        needed = key_of(collator, units, len(units) // 2, buffer, size)
         if needed > size:
-            made = ctypes.create_string_buffer(needed)
-            key_of(collator, units, len(units) // 2, made, needed)
-        return made.raw[:needed] + text.encode() if deterministic else made.raw[:needed]
+            buffer = ctypes.create_string_buffer(needed)
+            key_of(collator, units, len(units) // 2, buffer, needed)
+        return buffer.raw[:needed] + text.encode() if deterministic else buffer.raw[:needed]
 
     return key
 
@@ -193,12 +193,12 @@ def case_function(name: str, locale: str) -> Callable[[str], str]:
         "casefold": ("u_strFoldCase", (int(has_dotless_i(locale)),), str.lower),
     }
     symbol, options, of_ascii = forms[name]
-    function, quick = preferred().function(symbol), None if has_dotless_i(locale) else of_ascii
+    function, ascii_fast_path = preferred().function(symbol), None if has_dotless_i(locale) else of_ascii
 
-    def changed(text: str) -> str:
-        if quick is not None and text.isascii():
-            return sliced.changed(text, quick)
-        units, status, is_long = _units(text), ctypes.c_int(0), len(text) > sliced.STRETCH
+    def convert(text: str) -> str:
+        if ascii_fast_path is not None and text.isascii():
+            return sliced.changed(text, ascii_fast_path)
+        units, status, is_long = _to_utf16(text), ctypes.c_int(0), len(text) > sliced.STRETCH
         size = len(units) * _GROWTH_MAX + 2
         room = _room(size) if is_long else ctypes.create_string_buffer(size)
         arguments = room, size // 2, units, len(units) // 2, *options, ctypes.byref(status)
@@ -207,4 +207,4 @@ def case_function(name: str, locale: str) -> Callable[[str], str]:
             raise QueryError(f"case conversion failed with ICU error {status.value}", "22023")
         return sliced.grown(codecs.iterdecode(sliced.slices(memoryview(room)[: 2 * count], sliced.PIECE), "utf-16-le"))
 
-    return changed
+    return convert

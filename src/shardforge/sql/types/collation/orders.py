@@ -51,8 +51,8 @@ class _Name(NamedTuple):
 def _name(order: str) -> _Name:
     parts = _NAME.fullmatch(order)
     assert parts is not None, "every text matches"
-    version, digest, plain, loose, locale = parts.groups("")
-    return _Name(version, digest, plain, locale, not loose)
+    version, digest, plain, nondeterministic, locale = parts.groups("")
+    return _Name(version, digest, plain, locale, not nondeterministic)
 
 
 @cache
@@ -62,12 +62,12 @@ def _library(order: str) -> icu.Library | None:
     if not name.version:
         return icu.preferred()
     for library in icu.libraries() if name.digest else ():
-        if digest_by(order, library) == name.digest:
+        if library_digest(order, library) == name.digest:
             return library
     return None
 
 
-def is_of_icu(order: str) -> bool:
+def is_icu_order(order: str) -> bool:
     """Whether an order's keys come from ICU."""
     return order not in ("", WEIGHTS)
 
@@ -91,7 +91,7 @@ def unrecorded(order: str) -> str:
 def recorded(order: str) -> str:
     """Return the order's name pinned to the current library, so that its keys never change. Raises: 0A000, 22023."""
     name = _name(order)
-    if name.version or not is_of_icu(order):
+    if name.version or not is_icu_order(order):
         return order
     return name._replace(version=version_of(order), digest=icu.digest(icu.preferred(), name.locale)).text()
 
@@ -110,13 +110,13 @@ def with_digest(order: str, digest: str) -> str:
     """
     name = _name(order)
     if name.version and not digest and not was_of_system(order):
-        digest = digest_by(order, icu.preferred())
+        digest = library_digest(order, icu.preferred())
     return name._replace(digest=digest).text()
 
 
 def was_of_system(order: str) -> bool:
     """Whether releases up to 0.4.0 used the system's library for this order on this platform."""
-    return is_of_icu(order) and (not is_deterministic(order) or icu.pinned() is None)
+    return is_icu_order(order) and (not is_deterministic(order) or icu.pinned() is None)
 
 
 def lacks_digest(order: str) -> bool:
@@ -125,7 +125,7 @@ def lacks_digest(order: str) -> bool:
     return bool(name.version) and not name.digest
 
 
-def digest_by(order: str, library: icu.Library) -> str:
+def library_digest(order: str, library: icu.Library) -> str:
     """Return a library's digest for a recorded order, or "" if its rules have a different version."""
     name = _name(order)
     return icu.digest(library, name.locale) if icu.has_rules(library, name.locale, name.version) else ""
@@ -133,12 +133,12 @@ def digest_by(order: str, library: icu.Library) -> str:
 
 def is_available(order: str) -> bool:
     """Whether this node can compute the keys of a recorded order."""
-    return not is_of_icu(order) or _library(order) is not None
+    return not is_icu_order(order) or _library(order) is not None
 
 
 def is_current(order: str) -> bool:
     """Whether a recorded order is the one that this node would record for new keys."""
-    return not is_of_icu(order) or (is_available(order) and _library(order) == icu.preferred())
+    return not is_icu_order(order) or (is_available(order) and _library(order) == icu.preferred())
 
 
 def text_key(order: str) -> Callable[[str], bytes]:

@@ -60,7 +60,7 @@ def value_key(order: Order, type_oid: int) -> Key:
     if innermost(type_oid) != type_oid:
         return elementwise(value_key(order, innermost(type_oid)))
     if key_type(type_oid) == oids.RECORD:
-        return _of_rows(order)
+        return _row_key(order)
     assert isinstance(order, str), "only rows have fields"
     key = text_key(order)
     if type_oid == oids.BPCHAR:
@@ -84,19 +84,19 @@ def comparable(order: Order, type_oid: int) -> Key | None:
 
 def keys_in(orders: Sequence[Order], types: Sequence[int]) -> Callable[[Sequence[Any]], list[Any]]:
     """Return a function that replaces values by their keys in a row prefix, for the columns that have an order."""
-    keys = [(place, value_key(order, types[place])) for place, order in enumerate(orders) if order]
+    keys = [(position, value_key(order, types[position])) for position, order in enumerate(orders) if order]
 
     def keyed(values: Sequence[Any]) -> list[Any]:
         found = list(values)
-        for place, key in keys:
-            if place < len(found) and found[place] is not None:
-                found[place] = key(found[place])
+        for position, key in keys:
+            if position < len(found) and found[position] is not None:
+                found[position] = key(found[position])
         return found
 
     return keyed
 
 
-def _of_rows(order: Order) -> Key:
+def _row_key(order: Order) -> Key:
     @lru_cache(maxsize=16)
     def of_shape(types: tuple[int, ...]) -> Key:
         given: list[Order] = ["" if oid == oids.NAME or not isinstance(order, str) else order for oid in types]

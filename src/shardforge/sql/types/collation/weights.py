@@ -56,7 +56,7 @@ COUNTS: Final = tuple(SEPARATOR + bytes([byte]) for byte in range(LEAST[0], 255)
 _BACKWARD_RUN: Final = re.compile(f"[^{FORWARD}]{{2,}}")
 _DIGIT: Final = ord(BACKWARD)
 _KIND, _CONTRACTED = 5, 6
-_KEPT_BELOW: Final = 0x20000
+_CACHE_CODE_LIMIT: Final = 0x20000
 _PIECE: Final = 1024
 
 
@@ -77,7 +77,7 @@ class _Level(dict[int, str]):
             found = _SEVERAL_SIGNS
         else:
             found = _field(self._lines[-1], self._field).decode("latin-1") * len(chr(code).encode())
-        if code < _KEPT_BELOW:
+        if code < _CACHE_CODE_LIMIT:
             self[code] = found
         return found
 
@@ -86,8 +86,8 @@ class _Level(dict[int, str]):
         return bytes(ord(self[code] or "\0") for code in range(128)).ljust(256, b"\0")
 
 
-def _field(line: bytes, place: int) -> bytes:
-    return bytes.fromhex(line.split(b"\t")[place].decode())
+def _field(line: bytes, position: int) -> bytes:
+    return bytes.fromhex(line.split(b"\t")[position].decode())
 
 
 class Weights:
@@ -118,9 +118,9 @@ class Weights:
             characters = data.translate(self.characters)
             return b"".join((letters, SEPARATOR, accents, cases, COUNTS[count - len(cases)], characters))
         if len(text) <= _PIECE:
-            letters, accents, cases, characters = self._weighed(text)
+            letters, accents, cases, characters = self._level_weights(text)
         else:
-            levels = zip(*map(self._weighed, self._pieces(text)), strict=True)
+            levels = zip(*map(self._level_weights, self._pieces(text)), strict=True)
             letters, accents, cases, characters = map(sliced.joined, levels)
         found = [letters, SEPARATOR, *_counted(accents), *_counted(cases), sliced.right_stripped(characters, SKIPPED)]
         return sliced.joined(found if text.isascii() else [*found, SEPARATOR, sliced.encoded(text)])
@@ -132,9 +132,9 @@ class Weights:
 
     def beginning(self, prefix: str) -> bytes:
         """Return the key prefix that is shared by all texts that start with `prefix`."""
-        return self._weighed(prefix.rstrip(self._open_ends))[0]
+        return self._level_weights(prefix.rstrip(self._open_ends))[0]
 
-    def _weighed(self, text: str) -> list[bytes]:
+    def _level_weights(self, text: str) -> list[bytes]:
         if self._may_contract(text):
             text = self._contraction.sub(lambda found: self._codes[found[0]], text)
         letters, accents, cases, characters, kinds = self._levels
@@ -162,18 +162,18 @@ def _turned(text: str, kinds: str) -> str:
     """
     for run in reversed(list(_BACKWARD_RUN.finditer(kinds))) if BACKWARD in kinds else ():
         start, end = run.span()
-        turned = text[start:end][::-1]
+        reversed_run = text[start:end][::-1]
         if end < len(kinds) and kinds[end - 1] != _SEVERAL_SIGNS:
-            turned = turned[0] + turned[2:]
-        text = text[:start] + turned + text[end:]
+            reversed_run = reversed_run[0] + reversed_run[2:]
+        text = text[:start] + reversed_run + text[end:]
     return text
 
 
 def _counted(level: bytes) -> tuple[bytes, bytes]:
     """Split a level into its weights without the trailing minimum ones, and the encoded count of those."""
-    kept = sliced.right_stripped(level, LEAST)
-    full, rest = divmod(len(level) - len(kept), len(COUNTS))
-    return kept, SEPARATOR + b"\xff" * full + COUNTS[rest][1:]
+    significant = sliced.right_stripped(level, LEAST)
+    full, rest = divmod(len(level) - len(significant), len(COUNTS))
+    return significant, SEPARATOR + b"\xff" * full + COUNTS[rest][1:]
 
 
 def _any_of(texts: list[str]) -> re.Pattern[str]:

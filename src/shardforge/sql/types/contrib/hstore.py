@@ -23,7 +23,7 @@ from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_bi
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.json.long_trees import list_of
-from shardforge.sql.types.tokens import TokenPattern, behind_blanks, group_of
+from shardforge.sql.types.tokens import TokenPattern, group_of, skip_blanks
 
 type Hstore = Sequence[tuple[str, str | None]]
 """A `frozen` sequence of pairs, in jsonb key order."""
@@ -42,7 +42,7 @@ def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> Hstore:
     return frozen(ordered_object(given).items())
 
 
-def _broken(text: str, at: int) -> QueryError:
+def _syntax_error(text: str, at: int) -> QueryError:
     if at >= len(text):
         return QueryError("Unexpected end of string", "22P02")
     return QueryError(f'Syntax error near "{text[at]}" at position {at}', "22P02")
@@ -58,23 +58,23 @@ def parse_hstore(text: str) -> Hstore:
 
 
 def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
-    at = behind_blanks(text, 0)
+    at = skip_blanks(text, 0)
     while at < len(text):
         yield_point()
         key = _KEY.match(text, at)
         if key is None:
-            raise _broken(text, len(text) if text[at] == '"' else at)
+            raise _syntax_error(text, len(text) if text[at] == '"' else at)
         if not text.startswith("=>", key.end()):
-            raise _broken(text, key.end() + text.startswith("=", key.end()))
+            raise _syntax_error(text, key.end() + text.startswith("=", key.end()))
         value = _VALUE.match(text, key.end() + 2)
         if value is None:
-            raise _broken(text, len(text))
+            raise _syntax_error(text, len(text))
         is_null = value.end(2) - value.start(2) == len("null") and value[2].lower() == "null"
         yield _part(key), None if is_null else _part(value)
         at = value.end()
         if at < len(text) and text[at] != ",":
-            raise _broken(text, at)
-        at = behind_blanks(text, at + 1)
+            raise _syntax_error(text, at)
+        at = skip_blanks(text, at + 1)
 
 
 def _quoted(text: str) -> str:
@@ -123,9 +123,9 @@ def _sender(settings: TypeSettings) -> Send:
 
     def send(value: Hstore) -> bytes:
         pieces = [_NUMBER.pack(len(value))]
-        for some in sliced.slices(value, CHUNK):
+        for batch in sliced.slices(value, CHUNK):
             parts: list[bytes] = []
-            for text in chain.from_iterable(some):
+            for text in chain.from_iterable(batch):
                 data = b"" if text is None else write(text)
                 parts += (_NUMBER.pack(-1 if text is None else len(data)), data)
             pieces.append(sliced.joined(parts))

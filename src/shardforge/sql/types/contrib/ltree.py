@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.encoding.letters import WIDE_BLANKS, without_newer
+from shardforge.encoding.letters import WIDE_BLANKS, mask_unassigned
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -37,7 +37,7 @@ _TOKEN: Final = re.compile(rf"[{WIDE_BLANKS}]*(?:([&|!()])|(\w+)([@%*]*))")
 
 def parse_path(text: str) -> str:
     """Validate a path such as `Top.Science`. The empty path has no labels. Raises: 42601."""
-    at = 0 if text.startswith(".") else sliced.run_end(_PATH, without_newer(text), 0)
+    at = 0 if text.startswith(".") else sliced.run_end(_PATH, mask_unassigned(text), 0)
     if 0 <= (empty_label := text.find("..")) < at:
         at = empty_label
     elif text.endswith(".", 0, at):

@@ -15,28 +15,28 @@ from shardforge.sql.types.contrib.vector import BITS, HALFVEC, VECTOR, BitVector
 from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
 
 
-def _l2(rows: Any, around: Any) -> Any:
-    differences = rows - around
+def _l2(rows: Any, query: Any) -> Any:
+    differences = rows - query
     return np.sqrt(np.vecdot(differences, differences).astype("f8"))
 
 
-def _negative_inner_product(rows: Any, around: Any) -> Any:
-    return -np.vecdot(rows, around).astype("f8")
+def _negative_inner_product(rows: Any, query: Any) -> Any:
+    return -np.vecdot(rows, query).astype("f8")
 
 
-def _cosine(rows: Any, around: Any) -> Any:
-    lengths = np.sqrt(np.vecdot(rows, rows).astype("f8") * float(np.dot(around, around)))
-    cosines = np.fmax(-1.0, np.fmin(1.0, np.vecdot(rows, around) / lengths))
+def _cosine(rows: Any, query: Any) -> Any:
+    lengths = np.sqrt(np.vecdot(rows, rows).astype("f8") * float(np.dot(query, query)))
+    cosines = np.fmax(-1.0, np.fmin(1.0, np.vecdot(rows, query) / lengths))
     return np.where(lengths == 0, np.nan, 1 - cosines)
 
 
-def _l1(rows: Any, around: Any) -> Any:
-    return np.abs(rows - around).sum(axis=1).astype("f8")
+def _l1(rows: Any, query: Any) -> Any:
+    return np.abs(rows - query).sum(axis=1).astype("f8")
 
 
-def _jaccard(rows: Any, around: Any) -> Any:
-    shared = np.vecdot(rows, around).astype("f8")
-    return 1 - shared / np.maximum(rows.sum(axis=1) + around.sum() - shared, 1)
+def _jaccard(rows: Any, query: Any) -> Any:
+    shared = np.vecdot(rows, query).astype("f8")
+    return 1 - shared / np.maximum(rows.sum(axis=1) + query.sum() - shared, 1)
 
 
 class Measure(NamedTuple):
@@ -52,13 +52,13 @@ class Metric(NamedTuple):
     measure: Measure
     kind: VectorType | BitVectors
 
-    def distances(self, vectors: Sequence[Any], around: Any) -> Any:
-        """Return the distance of each vector from `around`, as an array. Raises: 22000 if dimensions differ."""
-        kind, dimensions = self.kind, len(around) // self.kind.width
-        if set(map(len, vectors)) - {len(around)}:
-            raise kind.different_dimensions(next(one for one in vectors if len(one) != len(around)), around)
+    def distances(self, vectors: Sequence[Any], query: Any) -> Any:
+        """Return the distance of each vector from `query`, as an array. Raises: 22000 if dimensions differ."""
+        kind, dimensions = self.kind, len(query) // self.kind.width
+        if set(map(len, vectors)) - {len(query)}:
+            raise kind.different_dimensions(next(one for one in vectors if len(one) != len(query)), query)
         with np.errstate(all="ignore"):
-            return self.measure.of_rows(kind.matrix_of(vectors, dimensions), kind.matrix_of([around], dimensions)[0])
+            return self.measure.of_rows(kind.matrix_of(vectors, dimensions), kind.matrix_of([query], dimensions)[0])
 
     def error_at(self, distance: float) -> float:
         """Bound the difference between two single-precision computations of a distance that sum in different orders."""
@@ -85,13 +85,13 @@ def metric_of_class(operator_class: str) -> Metric:
 
 
 class NearestSoFar:
-    """Tracks the `wanted` smallest distances from one vector among all vectors seen so far."""
+    """Tracks the `limit` smallest distances from one vector among all vectors seen so far."""
 
-    def __init__(self, metric: Metric, around: bytes | str, wanted: int) -> None:
+    def __init__(self, metric: Metric, query: bytes | str, limit: int) -> None:
         self._metric = metric
-        self._around = around
-        self._wanted = wanted
-        self._least: Any = np.empty(0)
+        self._around = query
+        self._wanted = limit
+        self._smallest: Any = np.empty(0)
 
     def admit(self, vectors: Sequence[bytes | str | None]) -> list[int]:
         """Process a batch, and return the positions of vectors that may end up among the nearest. Raises: 22000."""
@@ -101,12 +101,12 @@ class NearestSoFar:
             known, distances = distances, np.full(len(vectors), np.inf)
             distances[[vector is not None for vector in vectors]] = known
         distances[np.isnan(distances)] = np.inf  # both sort last, as NULL does
-        self._least = np.sort(np.concatenate((self._least, distances)))[: self._wanted]
-        last = float(self._least[-1]) if len(self._least) == self._wanted else math.inf
+        self._smallest = np.sort(np.concatenate((self._smallest, distances)))[: self._wanted]
+        last = float(self._smallest[-1]) if len(self._smallest) == self._wanted else math.inf
         bound = last + self._metric.error_at(last) if math.isfinite(last) else last
-        places: list[int] = np.flatnonzero(distances <= bound).tolist()
-        return places
+        positions: list[int] = np.flatnonzero(distances <= bound).tolist()
+        return positions
 
     def count_below(self, distance: float) -> int:
         """Count the tracked distances that are less than `distance`."""
-        return int(np.searchsorted(self._least, distance))
+        return int(np.searchsorted(self._smallest, distance))

@@ -303,8 +303,8 @@ class _Decoder:
             if not rest:
                 return DATE
             micros = int(float("0" + rest) * USECS_PER_DAY)
-            moment = split(micros)
-            self._set_time(moment.hour, moment.minute, moment.second, moment.micros)
+            time_fields = split(micros)
+            self._set_time(time_fields.hour, time_fields.minute, time_fields.second, time_fields.micros)
             return DATE | TIME
         if label == "time":
             found = self._concatenated(text, out.seen | DATE)
@@ -570,8 +570,8 @@ def decode_time(tokens: list[Token], order: str, clock: Clock, zone: tz.Zone) ->
 
 def _dynamic_offset_now(decoder: _Decoder, zone: tz.Zone) -> int:
     now = decoder.clock()
-    meant = tz.meaning_at(decoder.dynamic_abbreviation, zone, now)
-    return zone.offset_at(now) if meant is None else meant
+    abbreviation_offset = tz.abbreviation_offset_at(decoder.dynamic_abbreviation, zone, now)
+    return zone.offset_at(now) if abbreviation_offset is None else abbreviation_offset
 
 
 def no_clock() -> int:

@@ -114,9 +114,9 @@ class _Sum:
         self.check()
 
     def interval(self) -> Interval:
-        made = Interval(self.years * MONTHS_PER_YEAR + self.months, self.days, self.micros)
+        interval = Interval(self.years * MONTHS_PER_YEAR + self.months, self.days, self.micros)
         # An older dump may spell out the extreme values, which were finite when it was written.
-        return made if made.months in INFINITE_MONTHS and made.infinity else checked(*made)
+        return interval if interval.months in INFINITE_MONTHS and interval.infinity else checked(*interval)
 
 
 def checked(months: int, days: int, micros: int) -> Interval:

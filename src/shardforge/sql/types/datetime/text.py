@@ -68,8 +68,8 @@ def _order(settings: Settings) -> str:
 
 
 def _clock(settings: Settings) -> Clock:
-    moment = getattr(settings, "transaction_us", None)
-    return no_clock if moment is None else lambda: int(moment)
+    transaction_us = getattr(settings, "transaction_us", None)
+    return no_clock if transaction_us is None else lambda: int(transaction_us)
 
 
 def _style(settings: Settings) -> tuple[str, str]:
@@ -99,7 +99,7 @@ _HOURS_EAST = {
     "Z": 0,
     **{f"{'+' if hours >= 0 else '-'}{abs(hours):02}": hours * 3600 for hours in range(-15, 16)},
 }
-_MICROSECONDS = 26
+_ISO_MICROS_LENGTH = 26
 """The length of an ISO timestamp with six digits after the point."""
 
 
@@ -115,17 +115,17 @@ def _fast_timestamp(text: str) -> tuple[int, int | None] | None:
         and text.isascii()
     ):
         # This is the form that servers and dumps write. Python also parses other forms, so the shape is checked first.
-        end = 19 if text[19:20] != "." else _MICROSECONDS
+        end = 19 if text[19:20] != "." else _ISO_MICROS_LENGTH
         zone = text[end:]
         if zone in _HOURS_EAST and (end == 19 or text[20:end].isdigit()):
             try:
-                moment = datetime.datetime.fromisoformat(text[:end])
+                parsed = datetime.datetime.fromisoformat(text[:end])
             except ValueError:
                 pass  # not the plain form after all, or not a valid time
             else:
-                seconds = (moment.hour * 60 + moment.minute) * 60 + moment.second
-                micros = seconds * USECS_PER_SECOND + moment.microsecond
-                days = moment.toordinal() - 730_120
+                seconds = (parsed.hour * 60 + parsed.minute) * 60 + parsed.second
+                micros = seconds * USECS_PER_SECOND + parsed.microsecond
+                days = parsed.toordinal() - 730_120
                 return days * USECS_PER_DAY + micros, _HOURS_EAST[zone]
     return _regular_timestamp(text)
 
@@ -333,7 +333,7 @@ def _date_and_era(days: int) -> tuple[str, str]:
     return date, blank + era
 
 
-def _format_moment(micros: int, zone_text: str, separator: str = " ") -> str:
+def _format_local(micros: int, zone_text: str, separator: str = " ") -> str:
     days, rest = divmod(micros, USECS_PER_DAY)
     date, era = _date_and_era(days)
     return f"{date}{separator}{format_time(rest)}{zone_text}{era}"
@@ -345,7 +345,7 @@ def format_timestamp(micros: int, separator: str = " ") -> str:
         return "infinity"
     if micros == TIMESTAMP_MINUS_INFINITY:
         return "-infinity"
-    return _format_moment(micros, "", separator)
+    return _format_local(micros, "", separator)
 
 
 def format_timestamptz(micros: int, zone: Zone, separator: str = " ") -> str:
@@ -358,7 +358,7 @@ def format_timestamptz(micros: int, zone: Zone, separator: str = " ") -> str:
     text = format_offset(offset)
     if separator == "T" and len(text) == 3:
         text += ":00"
-    return _format_moment(micros + offset * USECS_PER_SECOND, text, separator)
+    return _format_local(micros + offset * USECS_PER_SECOND, text, separator)
 
 
 def date_output(settings: Settings) -> Callable[[int], str]:
@@ -390,7 +390,7 @@ def _timestamptz_output(timezone: str, datestyle: str) -> Callable[[int], str]:
         def write(micros: int) -> str:
             if micros in (TIMESTAMP_INFINITY, TIMESTAMP_MINUS_INFINITY):
                 return format_timestamp(micros)
-            return _format_moment(micros + shift, suffix)
+            return _format_local(micros + shift, suffix)
 
         return write
     return lambda micros: format_timestamptz(micros, zone)

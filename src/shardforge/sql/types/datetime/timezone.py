@@ -88,20 +88,20 @@ class NamedZone:
 
     def offset_at(self, micros: int) -> int:
         """The offset in seconds east of UTC at a UTC timestamp."""
-        moment = _datetime(micros, self._epoch)
-        return _seconds(self._rules.utcoffset(self._rules.fromutc(moment)))
+        when = _datetime(micros, self._epoch)
+        return _seconds(self._rules.utcoffset(self._rules.fromutc(when)))
 
     def offset_of_local(self, micros: int) -> int:
         """The offset at a local time: the one before the transition in a gap, and the one after it if ambiguous."""
-        moment = _datetime(micros)
-        first = _seconds(self._rules.utcoffset(moment))
-        second = _seconds(self._rules.utcoffset(moment.replace(fold=1)))
+        when = _datetime(micros)
+        first = _seconds(self._rules.utcoffset(when))
+        second = _seconds(self._rules.utcoffset(when.replace(fold=1)))
         return min(first, second)
 
     def abbreviation_at(self, micros: int) -> str:
         """The abbreviation in use at a UTC timestamp."""
-        moment = _datetime(micros, self._epoch)
-        return self._rules.fromutc(moment).tzname() or ""
+        when = _datetime(micros, self._epoch)
+        return self._rules.fromutc(when).tzname() or ""
 
     def saves_daylight_at(self, micros: int) -> bool:
         """Whether daylight saving time is in effect at a UTC timestamp."""
@@ -257,13 +257,13 @@ def dynamic_offset_of_local(abbreviation: str, zone: Zone, local: int) -> int:
     never used it, the zone's own offset is returned.
     """
     plain = zone.offset_of_local(local)
-    found = meaning_at(abbreviation, zone, local - plain * 1_000_000)
+    found = abbreviation_offset_at(abbreviation, zone, local - plain * 1_000_000)
     return plain if found is None else found
 
 
-def meaning_at(abbreviation: str, zone: Zone, micros: int) -> int | None:
+def abbreviation_offset_at(abbreviation: str, zone: Zone, micros: int) -> int | None:
     """Return the offset that `abbreviation` last had in `zone` at a UTC timestamp, or else its first offset."""
-    found = _use_at(abbreviation, zone, micros)
+    found = _transition_at(abbreviation, zone, micros)
     return None if found is None else found.offset
 
 
@@ -274,7 +274,7 @@ def abbreviations_at(micros: int) -> Iterator[tuple[str, int, bool]]:
             yield abbreviation.upper(), *FIXED[abbreviation]
             continue
         zone = require_zone(DYNAMIC[abbreviation])
-        found = _use_at(abbreviation, zone, micros)
+        found = _transition_at(abbreviation, zone, micros)
         if found is not None:
             yield found.abbreviation, found.offset, found.is_dst
         else:
@@ -292,13 +292,13 @@ class _Transition(NamedTuple):
     abbreviation: str
 
 
-def _use_at(abbreviation: str, zone: Zone, micros: int) -> _Transition | None:
+def _transition_at(abbreviation: str, zone: Zone, micros: int) -> _Transition | None:
     wanted = abbreviation.upper()
     uses = [transition for transition in _history(zone.name) if transition.abbreviation == wanted]
     if not uses:
         return None
-    moment = micros // 1_000_000 + _UNIX_SHIFT
-    return next((use for use in reversed(uses) if use.start <= moment), uses[0])
+    unix_seconds = micros // 1_000_000 + _UNIX_SHIFT
+    return next((use for use in reversed(uses) if use.start <= unix_seconds), uses[0])
 
 
 @functools.lru_cache(maxsize=64)
@@ -310,7 +310,7 @@ def _history(name: str) -> tuple[_Transition, ...]:
     isut, isstd, leap, times, types, chars = struct.unpack_from(">6l", data, at + 20)
     at += 44
     starts = struct.unpack_from(f">{times}q", data, at)
-    which = data[at + times * 8 : at + times * 9]
+    type_indexes = data[at + times * 8 : at + times * 9]
     at += times * 9
     names = data[at + types * 6 : at + types * 6 + chars]
     kinds = [struct.unpack_from(">lbB", data, at + 6 * i) for i in range(types)]
@@ -319,4 +319,4 @@ def _history(name: str) -> tuple[_Transition, ...]:
         offset, is_dst, label = kinds[kind]
         return _Transition(start, offset, bool(is_dst), names[label : names.index(b"\0", label)].decode("ascii"))
 
-    return (transition(-(2**62), 0), *map(transition, starts, which))
+    return (transition(-(2**62), 0), *map(transition, starts, type_indexes))

@@ -28,7 +28,7 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.jsonpath import format_path, parse_path
 from shardforge.sql.types.json.long_trees import MANY, LongList, json_key_order, like, object_of
-from shardforge.sql.types.json.outline import has_odd_escape
+from shardforge.sql.types.json.outline import may_have_unsafe_escape
 from shardforge.sql.types.json.text import Node, scan, too_deep, unsupported_escape
 from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.json.windows import decoded
@@ -96,7 +96,7 @@ _VALIDATION = json.JSONDecoder(
 
 def parse_tree(text: str) -> JsonTree:
     """Parse JSON text into a canonical tree."""
-    if not has_odd_escape(text):
+    if not may_have_unsafe_escape(text):
         try:
             tree: JsonTree = decoded(_TREES, text)
         except RecursionError:
@@ -172,11 +172,11 @@ def _versioned_sender(write: Callable[[Any], str]) -> Callable[[TypeSettings], S
     return sender
 
 
-_remembered_path: Callable[[str], Any] = lru_cache(maxsize=512)(parse_path)
+_parse_path_lru: Callable[[str], Any] = lru_cache(maxsize=512)(parse_path)
 
 
 def _cached_path(text: str) -> Any:
-    return _remembered_path(text) if len(text) <= sliced.SMALL else parse_path(text)
+    return _parse_path_lru(text) if len(text) <= sliced.SMALL else parse_path(text)
 
 
 CODECS: tuple[Codec, ...] = (

@@ -17,7 +17,7 @@ from shardforge.encoding.json_texts import json_string as quote
 from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
-from shardforge.scheduler.chunks import Pile, frozen, in_a_row
+from shardforge.scheduler.chunks import Pile, concatenated, frozen
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types.json.text import unsupported_escape
 from shardforge.sql.types.numeric import parse_numeric
@@ -405,8 +405,8 @@ class _Parser:
         if not steps:
             return base
         if base.kind == "path":
-            return PathNode("path", in_a_row(base.parts, steps))
-        return PathNode("path", in_a_row((base,), steps))
+            return PathNode("path", concatenated(base.parts, steps))
+        return PathNode("path", concatenated((base,), steps))
 
     def member(self) -> PathNode:
         if self.accept("*"):

@@ -36,9 +36,9 @@ class LongList[T](list[T]):
     __slots__ = ()
 
     def __init__(self, items: Iterable[T] = ()) -> None:
-        left = iter(items)
-        while some := list(islice(left, ROWS)):
-            self.extend(some)
+        remaining = iter(items)
+        while batch := list(islice(remaining, ROWS)):
+            self.extend(batch)
             yield_point()
 
     def __del__(self) -> None:
@@ -52,7 +52,7 @@ class LongList[T](list[T]):
         return chain.from_iterable(sliced.slices(self, ROWS))
 
     def __contains__(self, item: object) -> bool:
-        return any(item in some for some in sliced.slices(self, ROWS))
+        return any(item in batch for batch in sliced.slices(self, ROWS))
 
 
 class LongObject(dict[str, Any]):
@@ -135,9 +135,9 @@ def is_long(tree: object) -> bool:
 
 def list_of[T](items: Iterable[T]) -> list[T]:
     """`list(items)`, or a `LongList` if there are many."""
-    left = iter(items)
-    first = list(islice(left, MANY + 1))
-    return first if len(first) <= MANY else LongList(chain(first, left))
+    remaining = iter(items)
+    first = list(islice(remaining, MANY + 1))
+    return first if len(first) <= MANY else LongList(chain(first, remaining))
 
 
 def like[T](tree: object, items: Iterable[T]) -> list[T]:

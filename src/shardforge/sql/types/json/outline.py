@@ -13,7 +13,7 @@ import msgspec
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.types.json.text import Node, members_in, scan, too_deep
+from shardforge.sql.types.json.text import Node, new_member_list, scan, too_deep
 from shardforge.sql.types.json.windows import SPACE, Reader, reader
 
 _SCALAR: Final = re.compile(r"[^\s,\]}]*+", re.ASCII)
@@ -25,12 +25,12 @@ def _nothing(_: object) -> None:
 
 
 _SKIPPING: Final = json.JSONDecoder(parse_int=str, parse_float=str)
-_SKIPPING_MUCH: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing)
+_SKIPPING_LARGE: Final = json.JSONDecoder(object_pairs_hook=_nothing, parse_int=_nothing, parse_float=_nothing)
 """A slower decoder that discards values as it parses, so that little is left to free."""
 _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
-def has_odd_escape(text: str) -> bool:
+def may_have_unsafe_escape(text: str) -> bool:
     """Whether the text may have a NUL or surrogate escape, which an SQL string might not be able to hold."""
     return "\\" in text and any(text.find(escape) >= 0 for escape in ("\\u0000", "\\ud", "\\uD"))
 
@@ -40,10 +40,10 @@ def outline(text: str, start: int = 0, *, strict: bool = True) -> Node:
 
     Raises: if `strict`, the errors of `scan` for escapes that SQL text cannot hold, anywhere in the text.
     """
-    if not start and has_odd_escape(text):
+    if not start and may_have_unsafe_escape(text):
         return scan(text, strict=strict)
     at = _space(text, start)
-    skip = reader(_SKIPPING if len(text) <= sliced.PIECE else _SKIPPING_MUCH, text)
+    skip = reader(_SKIPPING if len(text) <= sliced.PIECE else _SKIPPING_LARGE, text)
     try:
         if text[at] == "{":
             return _object(text, at, skip)
@@ -59,7 +59,7 @@ def member(text: str, key: str) -> str | None:
 
     It also returns None if the value is not an object.
     """
-    if len(text) <= sliced.STRETCH and text.startswith("{") and not has_odd_escape(text):
+    if len(text) <= sliced.STRETCH and text.startswith("{") and not may_have_unsafe_escape(text):
         try:
             raw = _members(text).get(key)
         except RecursionError, msgspec.DecodeError:
@@ -95,7 +95,7 @@ def _value(text: str, at: int, skip: Reader) -> Node:
 
 
 def _object(text: str, start: int, skip: Reader) -> Node:
-    fields: list[tuple[str, Node]] = members_in(text)
+    fields: list[tuple[str, Node]] = new_member_list(text)
     at = _space(text, start + 1)
     while text[at] != "}":
         yield_point()
@@ -109,7 +109,7 @@ def _object(text: str, start: int, skip: Reader) -> Node:
 
 
 def _array(text: str, start: int, skip: Reader) -> Node:
-    items: list[Node] = members_in(text)
+    items: list[Node] = new_member_list(text)
     at = _space(text, start + 1)
     while text[at] != "]":
         yield_point()

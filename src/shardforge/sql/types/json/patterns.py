@@ -31,15 +31,15 @@ class Pattern(NamedTuple):
 def pattern_of(tree: JsonTree) -> Pattern:
     """Compile a tree into a `Pattern`."""
     needles: list[bytes] = []
-    found: list[tuple[bytes, JsonTree]] = [(b"", tree)]
-    for before, value in found:
-        room = _PARTS_MAX - min(len(found), _PARTS_MAX)
+    queue: list[tuple[bytes, JsonTree]] = [(b"", tree)]
+    for key_prefix, value in queue:
+        remaining = _PARTS_MAX - min(len(queue), _PARTS_MAX)
         if isinstance(value, dict):
-            found += [(_name(key), item) for key, item in islice(value.items(), room)]
+            queue += [(_name(key), item) for key, item in islice(value.items(), remaining)]
         elif isinstance(value, list):
-            found += [(b"", item) for item in islice(value, room)]
+            queue += [(b"", item) for item in islice(value, remaining)]
         # Numbers are not used as needles, because equal numbers may be written differently.
-        needle = before + (_text(value) or b"") if value is None or isinstance(value, str | bool) else before
+        needle = key_prefix + (_text(value) or b"") if value is None or isinstance(value, str | bool) else key_prefix
         if needle:
             needles.append(needle)
     return Pattern(needles, _members(tree))

@@ -48,7 +48,7 @@ class Node:
     text: str = ""
 
 
-def members_in(text: str) -> list[Any]:
+def new_member_list(text: str) -> list[Any]:
     """Return an empty list for a node's items or fields. In a long text, any container may turn out to be long."""
     return [] if len(text) <= AT_ONCE else LongList()
 
@@ -112,9 +112,9 @@ class _Scanner:
         if end > start and text.startswith(("e", "E"), end):
             start = end + 1 + text.startswith(("+", "-"), end + 1)
             end = sliced.run_end(_DIGITS, text, start)
-        behind = sliced.run_end(_WORD, text, end)
-        if end == start or behind > end:
-            raise self.bad_token(behind)
+        token_end = sliced.run_end(_WORD, text, end)
+        if end == start or token_end > end:
+            raise self.bad_token(token_end)
         self.kind, self.end = "number", end
 
     def word(self, at: int) -> None:
@@ -129,14 +129,14 @@ class _Scanner:
 
     def string(self, at: int) -> str:
         text = self.text
-        found = high = ""
+        value = high = ""
         while True:
             end = sliced.run_end(_PLAIN, text, at)
             if end > at:
                 self.check_pair(high)
                 high = ""
                 for start in range(at, end, sliced.PIECE):
-                    found += text[start : min(start + sliced.PIECE, end)]
+                    value += text[start : min(start + sliced.PIECE, end)]
                     yield_point()
             at = end
             char = text[at : at + 1]
@@ -145,7 +145,7 @@ class _Scanner:
             if char == '"':
                 self.check_pair(high)
                 self.end = at + 1
-                return found
+                return value
             if char != "\\":
                 raise invalid(f"Character with value 0x{ord(char):02x} must be escaped.")
             yield_point()
@@ -154,13 +154,13 @@ class _Scanner:
             if escape == "u":
                 high, decoded = self.unicode(at, high)
                 at += 4
-                found += decoded
+                value += decoded
                 continue
             if escape not in _ESCAPES:
                 raise invalid(f'Escape sequence "\\{escape}" is invalid.')
             self.check_pair(high)
             high = ""
-            found += _ESCAPES[escape]
+            value += _ESCAPES[escape]
 
     def unicode(self, at: int, high: str) -> tuple[str, str]:
         """Decode a \\uXXXX escape. Returns the pending high surrogate, if any, and the text to append."""
@@ -210,7 +210,7 @@ class _Scanner:
         return found
 
     def object(self, start: int) -> Node:
-        fields: list[tuple[str, Node]] = members_in(self.text)
+        fields: list[tuple[str, Node]] = new_member_list(self.text)
         self.advance()
         expected = 'string or "}"'
         while self.kind != "}" or expected == "string":
@@ -233,7 +233,7 @@ class _Scanner:
         return Node("object", start, end, fields=fields or ())
 
     def array(self, start: int) -> Node:
-        items: list[Node] = members_in(self.text)
+        items: list[Node] = new_member_list(self.text)
         self.advance()
         if self.kind != "]":
             items.append(self.node())

@@ -60,22 +60,22 @@ class _Windows:
     def __init__(self, decoder: JSONDecoder, text: str) -> None:
         self._decoder = decoder
         hook: Any = decoder.object_pairs_hook
-        self._of_pairs = hook or dict
+        self._pairs_hook = hook or dict
         self._text = text
         self._start = 0
         self._window = ""
-        self._untried = range(0)
+        self._piecewise = range(0)
 
     def value(self, at: int) -> tuple[Any, int]:
         """Read the value that starts at `at`, and return it with its end position."""
         text = self._text
         first = text[at : at + 1]
         last = {"[": "]", "{": "}"}.get(first)
-        if last is None or at not in self._untried:
-            found = self._whole(at)
+        if last is None or at not in self._piecewise:
+            found = self._parse_whole(at)
             if found is not None:
                 return found
-            self._untried = range(at, at + _UNTRIED)
+            self._piecewise = range(at, at + _UNTRIED)
         if last is None:
             return self._string(at + 1) if first == '"' else self._number(at)
         members: list[Any] = LongList()
@@ -85,23 +85,23 @@ class _Windows:
             yield_point()
             name = None
             if last == "}":
-                self._behind('"', at)
+                self._expect('"', at)
                 name, at = self.value(at)
-                at = self._behind(":", sliced.run_end(SPACE, text, at))
+                at = self._expect(":", sliced.run_end(SPACE, text, at))
             member, at = self.value(at)
             members.append(member if name is None else (name, member))
             ending = text[at - 1] + "," if text[at - 1] in '"]}' else ","
             at = sliced.run_end(SPACE, text, at)
             if text.startswith(last, at):
                 break
-            at = self._behind(",", at)
+            at = self._expect(",", at)
             while at >= singly_until:
                 some, comma = self._members(at, first, last, ending)
                 members += some
-                at, singly_until = (self._behind(",", comma), 0) if some else (at, at + WINDOW)
-        return members if last == "]" else self._of_pairs(members), at + 1
+                at, singly_until = (self._expect(",", comma), 0) if some else (at, at + WINDOW)
+        return members if last == "]" else self._pairs_hook(members), at + 1
 
-    def _members(self, at: int, first: str, last: str, ending: str) -> tuple[list[Any], int]:
+    def _members(self, at: int, opener: str, closer: str, ending: str) -> tuple[list[Any], int]:
         """Parse the next batch of members in one call, and return them with the position of the following comma.
 
         That position is guessed from `ending`, the end of the previous member including its comma. If the guess is
@@ -113,20 +113,20 @@ class _Windows:
         if comma < len(ending):
             return [], at
         pairs: list[list[Any]] = []
-        decoder = self._decoder if first == "[" else self._noting(pairs)
+        decoder = self._decoder if opener == "[" else self._recording_decoder(pairs)
         try:
-            some = decoder.decode(first + window[:comma] + last)
+            batch = decoder.decode(opener + window[:comma] + closer)
         except ValueError:
             return [], at
-        return some if first == "[" else pairs[-1], at + comma
+        return batch if opener == "[" else pairs[-1], at + comma
 
-    def _noting(self, pairs: list[list[Any]]) -> JSONDecoder:
+    def _recording_decoder(self, pairs: list[list[Any]]) -> JSONDecoder:
         """Return a copy of the decoder that also appends each object's pairs to `pairs`, the outermost one last."""
         decoder = self._decoder
 
         def note(found: list[Any]) -> Any:
             pairs.append(found)
-            return self._of_pairs(found)
+            return self._pairs_hook(found)
 
         return JSONDecoder(
             object_pairs_hook=note,
@@ -135,13 +135,13 @@ class _Windows:
             parse_constant=decoder.parse_constant,
         )
 
-    def _behind(self, mark: str, at: int) -> int:
+    def _expect(self, mark: str, at: int) -> int:
         """Require `mark` at `at`, and return the position after it and any following white space."""
         if not self._text.startswith(mark, at):
             raise ValueError(f"{mark} is missing")
         return sliced.run_end(SPACE, self._text, at + 1)
 
-    def _whole(self, at: int) -> tuple[Any, int] | None:
+    def _parse_whole(self, at: int) -> tuple[Any, int] | None:
         """Parse the value at `at` in one call. Returns None if it is invalid or does not fit in a window."""
         found = self._in_window(at) if 0 <= at - self._start < len(self._window) else None
         if found is None and not (self._window and at == self._start):
@@ -155,8 +155,8 @@ class _Windows:
             value, end = self._decoder.raw_decode(window, at - start)
         except ValueError:
             return None
-        may_go_on = end > len(window) - _MARGIN and start + len(window) < len(self._text)
-        return None if may_go_on else (value, start + end)
+        may_continue = end > len(window) - _MARGIN and start + len(window) < len(self._text)
+        return None if may_continue else (value, start + end)
 
     def _string(self, at: int) -> tuple[str, int]:
         pieces: list[str] = []

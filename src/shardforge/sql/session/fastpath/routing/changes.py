@@ -94,11 +94,11 @@ class RoutedChange(Parked):
         change = self._change
         if isinstance(change, InsertOne):
             backoff = self._backoff = self._route.backoff_at(_ANY_NODE)
-            if backoff.may_try() and not self._place_new_row(change):
+            if backoff.may_try() and not self._prepare_insert_call(change):
                 backoff.declined()
         else:
             assert isinstance(change, ChangeByKey), "it is one or the other"
-            self._place_key(change.access.key((), self._ctx))
+            self._prepare_keyed_call(change.access.key((), self._ctx))
         # The code above may yield, so check that the catalog has not changed meanwhile.
         return self._call is not None and self._session.instance.catalog.position == self.position
 
@@ -106,7 +106,7 @@ class RoutedChange(Parked):
         """Whether sending the RETURNING row cannot fail. It is sent after the commit, too late to report an error."""
         return self._route.is_always_sent and self._session.settings.client_encoding == UTF8
 
-    def _place_key(self, key: bytes | None) -> None:
+    def _prepare_keyed_call(self, key: bytes | None) -> None:
         session, ctx = self._session, self._ctx
         shard = None if key is None else session.coordinator.lone_shard(key)
         if key is None or shard is None:
@@ -120,7 +120,7 @@ class RoutedChange(Parked):
                 return
         self._call = LoneChange(session.coordinator, shard, key, self._answered)
 
-    def _place_new_row(self, change: InsertOne) -> bool:
+    def _prepare_insert_call(self, change: InsertOne) -> bool:
         coordinator, catalog = self._session.coordinator, self._session.instance.catalog
         new = self._new = NewRow()
         try:
@@ -202,7 +202,7 @@ class RoutedChange(Parked):
         self._session.instance.telemetry.ways[execution_paths.LONE_CHANGE].taken += 1
         is_changed, result = bool(made.timestamp), self._returned or made.result
         self._change.count(self._context.usage, is_changed or result == FILTERED, is_changed)
-        self._session.conclude_alone()
+        self._session.conclude_lone_change()
         rows: list[Row] = []
         if is_changed:
             rows = self._route.decode_rows([result]) if result else [()]
@@ -221,7 +221,7 @@ class RoutedChange(Parked):
             raise
         finally:
             if call.undecided:
-                commit.keep_tables(session, call)
+                commit.keep_table_locks(session, call)
         outcome = self.try_finish()
         if outcome is None:
             session.instance.telemetry.ways[execution_paths.LONE_CHANGE].declined += 1

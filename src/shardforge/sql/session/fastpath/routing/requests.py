@@ -22,8 +22,8 @@ def request_for(
 
     Only a top-level statement with a shared plan can be replanned from its text.
     """
-    travels = prepared.part == "" and not prepared.is_chosen and len(prepared.text) <= TEXT_MAX
-    signature = prepared.route().signature() if travels else None
+    is_routable = prepared.part == "" and not prepared.is_chosen and len(prepared.text) <= TEXT_MAX
+    signature = prepared.route().signature() if is_routable else None
     values = None if signature is None else signature.encode(params)
     if signature is None or values is None:
         return None

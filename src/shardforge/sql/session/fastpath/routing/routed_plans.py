@@ -52,7 +52,7 @@ class _RoutedPlan:
         self.database_id: int = planner.database_id
         self._signature = signature
         self._dependencies = prepared.dependencies
-        self._checked = -1
+        self._validated_version = -1
         self._settings = RoutedSettings(planner.settings)
         self.context = ExecContext(
             coordinator=planner.coordinator,
@@ -67,10 +67,10 @@ class _RoutedPlan:
         """Whether the plan is valid in this catalog. If so, the context switches to that catalog."""
         if catalog is None:
             return False
-        if catalog.version != self._checked:
+        if catalog.version != self._validated_version:
             if self._dependencies.broken_by(catalog):
                 return False
-            self._checked = catalog.version
+            self._validated_version = catalog.version
             self._settings.catalog = self.context.eval.catalog = RoutedCatalog(catalog)
         return True
 
@@ -133,22 +133,22 @@ class RoutedPlans:
             raise DeclinedError
 
     def _plan_of(self, request: RunPlan) -> _RoutedPlan | None:
-        number: bytes = request.plan
-        plan = self._plans.get(number)
+        digest: bytes = request.plan
+        plan = self._plans.get(digest)
         if plan is not None and plan.suits(self._catalog.snapshot_of(plan.database_id)):
             return plan
         has_room = len(self._planning) < min(PLANNING_MAX, self._instance.plans.size_max)
-        if request.text is not None and has_room and number not in self._planning:
-            self._planning.add(number)
-            _ = self._instance.tasks.spawn(self._learn(number, request.text))
+        if request.text is not None and has_room and digest not in self._planning:
+            self._planning.add(digest)
+            _ = self._instance.tasks.spawn(self._plan_in_background(digest, request.text))
         return None
 
-    async def _learn(self, number: bytes, sent: PlanText) -> None:
+    async def _plan_in_background(self, digest: bytes, sent: PlanText) -> None:
         try:
             with suppress(DatabaseError, RecursionError):  # it uses a temporary table, or DDL intervened
-                await run_preemptible(self._plan, number, sent)
+                await run_preemptible(self._plan, digest, sent)
         finally:
-            self._planning.remove(number)
+            self._planning.remove(digest)
 
     def _plan(self, number: bytes, sent: PlanText) -> None:
         settings = Settings(sent.settings)

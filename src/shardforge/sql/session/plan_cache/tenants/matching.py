@@ -47,7 +47,7 @@ from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.rebinding import NotRebindableError
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
-from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, may_ask_for_oid, mentions
+from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, may_resolve_oid, mentions
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 from shardforge.sql.statistics.differences import are_alike, outdates_plans
 from shardforge.sql.stored.references import Kind, references
@@ -89,16 +89,16 @@ class Pattern:
         self.kept: dict[int, Table] = {}
         self.numbers: set[int] = {self._schema} - {0}
         """All oids and storage numbers that may differ for another tenant."""
-        self._homes: set[int] = set()
+        self._routine_schemas: set[int] = set()
         """The schemas of all routines that a name could have resolved to."""
         self.enums: set[int] = set()
         """The oids of the tenant's own enums and of their array types."""
-        for (name, _), answer in model.entries.items():
+        for (name, _), result in model.entries.items():
             if not (
                 name == "_schema_names" or name in _BY_SCHEMA_AND_NAME + _BY_OID or name.startswith(_OF_ALL_TENANTS)
             ):
                 raise NotRebindableError
-            self._note(answer)
+            self._note(result)
         for name, listed in model.listed.items():
             if name.startswith("routines."):
                 self._note(list(listed.values()))  # type: ignore[attr-defined]
@@ -113,14 +113,14 @@ class Pattern:
 
     def _note(self, answer: object) -> None:
         if isinstance(answer, (Table, View, Sequence)) and answer.schema_id == self._schema:
-            self._note_own(answer)
+            self._note_tenant_relation(answer)
         elif isinstance(answer, Enum) and answer.schema_id == self._schema:
             self.enums.update((answer.id, answer.id + 1))
             self.numbers.update((answer.id, answer.id + 1))
         elif isinstance(answer, int) and answer in ENUM_OIDS:
             self.numbers.update((answer & ~1, answer | 1))
         elif isinstance(answer, Known):
-            self._homes.add(answer.routine.schema_id)
+            self._routine_schemas.add(answer.routine.schema_id)
             self._note(answer.routine)
         elif isinstance(answer, (list, tuple)):
             for one in answer:
@@ -133,7 +133,7 @@ class Pattern:
         elif answer is not None and not isinstance(answer, (int, Role, Database)):
             raise NotRebindableError
 
-    def _note_own(self, relation: StoredRelation) -> None:
+    def _note_tenant_relation(self, relation: StoredRelation) -> None:
         shape = self._shapes.get(relation.id) or shape_of(relation, self._name)
         if shape is None:
             raise NotRebindableError
@@ -153,7 +153,7 @@ class Pattern:
         if self._name:
             if getattr(descriptor, "schema_id", None) == self._schema:
                 raise NotRebindableError
-            if isinstance(descriptor, Routine) and descriptor.language == "sql" and may_ask_for_oid(descriptor.source):
+            if isinstance(descriptor, Routine) and descriptor.language == "sql" and may_resolve_oid(descriptor.source):
                 raise NotRebindableError  # its body may be inlined into the plan
             if isinstance(descriptor, Table | View | Routine):
                 fixed += [oid for kind, oid in references(descriptor) if kind in (Kind.NAMED, Kind.MENTIONED)]
@@ -188,7 +188,7 @@ class Pattern:
         made = Match({}, dict(self._fixed), Dependencies(catalog, scope))
         if own is not None and self._schema:
             homes = (self._schema, own.id)
-            if not self._homes.isdisjoint(homes) or not _homes_of(catalog.objects).isdisjoint(homes):
+            if not self._routine_schemas.isdisjoint(homes) or not _homes_of(catalog.objects).isdisjoint(homes):
                 return None
             if catalog.extensions.inside(homes):
                 return None
@@ -208,7 +208,7 @@ class Pattern:
             return None
         if self.enums and not self._has_free_enums(catalog, made):
             return None
-        return made if self._has_like_statistics(catalog, made) and self._is_published_alike(catalog, made) else None
+        return made if self._has_similar_statistics(catalog, made) and self._is_published_alike(catalog, made) else None
 
     def _own_key(self, catalog: CatalogSnapshot, name: str, key: Any, known: object, schema: str, made: Match) -> Any:
         if name == "_schema_names":
@@ -218,8 +218,8 @@ class Pattern:
         if name not in _BY_OID:
             return key
         if isinstance(known, Sequence) and known.identity and known.owned_by and known.owned_by[0] in made.tables:
-            own = catalog.identity_sequence(made.oids[known.owned_by[0]], known.owned_by[1])
-            return 0 if own is None else own.id
+            sequence = catalog.identity_sequence(made.oids[known.owned_by[0]], known.owned_by[1])
+            return 0 if sequence is None else sequence.id
         return made.oids.get(key, key)
 
     def _pair(self, known: Any, answer: Any, schema: str, shapes: ShapeOf, made: Match) -> bool:
@@ -246,33 +246,33 @@ class Pattern:
         partner = made.oids.setdefault
         return all(partner(oid, own) == own for oid, own in zip(wanted.oids, shape.oids, strict=True))
 
-    def _has_free_enums(self, catalog: CatalogSnapshot, made: Match) -> bool:
+    def _has_free_enums(self, catalog: CatalogSnapshot, mapping: Match) -> bool:
         """Whether each of the model's enums has a partner, and no cast involves any of these enums or partners.
 
         The model's lookups cover only the casts of its own enums, so they cannot show that a partner has no cast.
         """
-        if not self.enums <= made.oids.keys():
+        if not self.enums <= mapping.oids.keys():
             return False
-        casts = made.dependencies.listed["routines.casts"] = catalog.routines.casts
-        both = self.enums | {made.oids[oid] for oid in self.enums}
+        casts = mapping.dependencies.listed["routines.casts"] = catalog.routines.casts
+        both = self.enums | {mapping.oids[oid] for oid in self.enums}
         return all(both.isdisjoint(types) for types in casts)
 
-    def _has_like_statistics(self, catalog: CatalogSnapshot, made: Match) -> bool:
+    def _has_similar_statistics(self, catalog: CatalogSnapshot, mapping: Match) -> bool:
         for table, known in self._model.statistics.values():
-            own = made.tables.get(table.id, table)
+            own = mapping.tables.get(table.id, table)
             found = catalog.statistics_of(own)
-            made.dependencies.statistics[own.id] = own, found
+            mapping.dependencies.statistics[own.id] = own, found
             if outdates_plans(known, found) if own is table else not are_alike(table, known, own, found):
                 return False
         return True
 
-    def _is_published_alike(self, catalog: CatalogSnapshot, made: Match) -> bool:
-        every = publications(catalog)
-        for oid, own in made.tables.items() if every else ():
+    def _is_published_alike(self, catalog: CatalogSnapshot, mapping: Match) -> bool:
+        all_publications = publications(catalog)
+        for oid, tenant_table in mapping.tables.items() if all_publications else ():
             table = self.replaced[oid]
-            if any(published(catalog, one, table) != published(catalog, one, own) for one in every):
+            if any(published(catalog, one, table) != published(catalog, one, tenant_table) for one in all_publications):
                 return False
-            if refusals(catalog, table) or refusals(catalog, own):
+            if refusals(catalog, table) or refusals(catalog, tenant_table):
                 return False
         return True
 
@@ -282,9 +282,9 @@ def _labels(enum: Enum) -> list[tuple[str, float]]:
     return [(label.name, label.order) for label in enum.labels]
 
 
-def _pair_enums(oid: int, own: int, made: Match) -> bool:
+def _pair_enums(oid: int, own: int, mapping: Match) -> bool:
     """Pair two enums and their array types, given the oids of either."""
-    partner = made.oids.setdefault
+    partner = mapping.oids.setdefault
     return oid % 2 == own % 2 and partner(oid, own) == own and partner(oid ^ 1, own ^ 1) == own ^ 1
 
 
@@ -293,11 +293,11 @@ def applying_policies(catalog: CatalogSnapshot, read: Dependencies, user: Callab
 
     The plan contains the conditions of these policies, so a model and its copy must have the same list.
     """
-    answers = read.entries.values()
-    tables = {one.id: one for one in answers if isinstance(one, Table) and one.row_security}
+    results = read.entries.values()
+    tables = {one.id: one for one in results if isinstance(one, Table) and one.row_security}
     if not tables:
         return []
-    owners = dict.fromkeys(one.owner for one in answers if isinstance(one, View))
+    owners = dict.fromkeys(one.owner for one in results if isinstance(one, View))
     roles = [user(), *map(catalog.role_by_id, owners)]
     found: list[object] = []
     for table in tables.values():

@@ -21,7 +21,7 @@ _STORED_TOKEN: Final = re.compile(
     rf"""nextval\('([^']*)'(?:::regclass)?\)|'[^']*'|"([^"]*)"(\.?)|(?:{_ENUM.pattern})|([\w$]+)(\.?)"""
 )
 _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
-_BY_NUMBER: Final = frozenset(
+_OID_WORDS: Final = frozenset(
     {"nextval", "regclass", "regtype", "regnamespace", "_regclass", "_regtype", "_regnamespace"}
 )
 """Words with which SQL can turn a name into an oid. After a cast, that oid looks like any other constant."""
@@ -46,13 +46,13 @@ def mentions(text: str, schema: str) -> bool:
 
 def may_name_objects(text: str) -> bool:
     """Whether a text could contain a schema-qualified name, or could convert a name to an oid."""
-    return "." in text or "&" in text or may_ask_for_oid(text)
+    return "." in text or "&" in text or may_resolve_oid(text)
 
 
-def may_ask_for_oid(text: str) -> bool:
+def may_resolve_oid(text: str) -> bool:
     """Whether a text contains a word that converts a name to an oid."""
     lowered = text.lower()
-    return any(word in lowered for word in _BY_NUMBER)
+    return any(word in lowered for word in _OID_WORDS)
 
 
 def without_qualifier(text: str, catalog: CatalogSnapshot) -> tuple[str, tuple[str, ...]]:
@@ -74,21 +74,21 @@ def qualifiers_in(node: Any, schema: str) -> int | None:
 
     Returns None if the schema's name is also used in another way, or if the tree may convert a name to an oid.
     """
-    count, waiting = 0, [node]
-    while waiting:
-        part = waiting.pop()
+    count, pending = 0, [node]
+    while pending:
+        part = pending.pop()
         if isinstance(part, str):
-            if (schema and part == schema) or part in _BY_NUMBER:
+            if (schema and part == schema) or part in _OID_WORDS:
                 return None
         elif isinstance(part, list):
-            waiting += part
+            pending += part
         elif isinstance(part, dict) and "A_Const" not in part:
             names = part.get("fields", ())
             if "relname" in part and part.get("schemaname") == schema:
                 count, part = count + 1, {**part, "schemaname": None}
             elif len(names) == 3 and names[0] == {"String": {"sval": schema}}:
                 count, part = count + 1, {**part, "fields": names[1:]}
-            waiting += part.values()
+            pending += part.values()
     return count
 
 
@@ -115,6 +115,6 @@ def stored_pieces(text: str, schema: str, sequences: Mapping[str, int] | None = 
             yield text[start : found.start()]
             yield int(oid) if oid else 0
             start = found.end()
-        elif word == schema or word in _BY_NUMBER or "$" in word:  # an alias with that name would capture the qualifier
+        elif word == schema or word in _OID_WORDS or "$" in word:  # an alias with that name would capture the qualifier
             yield None
     yield text[start:]

@@ -20,7 +20,7 @@ from shardforge.sql.session.plan_cache.templates import TemplatePlans
 from shardforge.sql.session.plan_cache.tenants.matching import Pattern
 from shardforge.sql.session.plan_cache.tenants.mentions import mentions, qualifiers_in
 
-MODELS_OF_A_STATEMENT: Final = 32
+MODELS_PER_STATEMENT_MAX: Final = 32
 """Maximum number of models per statement. Tenants that differ in size, or in definitions, need separate models."""
 
 
@@ -116,7 +116,7 @@ class Models:
         self._keys[model] = key
         models = self._by_statement.setdefault(key, [])
         models.insert(0, model)
-        if len(models) > MODELS_OF_A_STATEMENT:
+        if len(models) > MODELS_PER_STATEMENT_MAX:
             self.drop(models[-1])
         if len(self._keys) > self._size_max:
             self.drop(next(iter(self._keys)))

@@ -23,8 +23,8 @@ from shardforge.sql.catalog.sharing.libraries import is_unchecked
 from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
 from shardforge.sql.types import oids
 
-_READ_WHEN_RUN: Final = ("acl", "comment", "version")
-_OF_TABLES: Final = (
+_RUNTIME_FIELDS: Final = ("acl", "comment", "version")
+_TABLE_RUNTIME_FIELDS: Final = (
     *("owner", "column_acls", "column_comments", "constraint_comments", "row_estimate"),
     *("storage_id", "epoch", "truncated_epoch", "written_epoch", "readable_from"),
 )
@@ -64,15 +64,15 @@ class _Blanks:
         self.is_known = True
 
     def table(self, table: Table) -> Any:
-        return self._without(
+        return self._blank(
             table,
             ("id", "schema_id", "type_oid", "array_type_oid", "referenced_by"),
-            (*_READ_WHEN_RUN, *_OF_TABLES),
+            (*_RUNTIME_FIELDS, *_TABLE_RUNTIME_FIELDS),
             columns=self._columns(table),
             layouts=[[(attnum, self._type(oid)) for attnum, oid in layout] for layout in table.layouts],
             indexes=[self._index(index) for index in table.indexes],
-            checks=[self._without(one, ("oid",), expression=self._expression(one.expression)) for one in table.checks],
-            foreign_keys=[self._without(key, ("oid", "target")) for key in table.foreign_keys],
+            checks=[self._blank(one, ("oid",), expression=self._expression(one.expression)) for one in table.checks],
+            foreign_keys=[self._blank(key, ("oid", "target")) for key in table.foreign_keys],
             triggers=self._triggers(table),
             policies=[self._policy(policy) for policy in table.policies],
         )
@@ -80,10 +80,10 @@ class _Blanks:
     def view(self, view: View, *ignored: str) -> Any:
         """Blank a view. The owner is kept, because that role's privileges and policies apply inside the view."""
         ignored += ("depends_on_routines",) if view.bindings else ()
-        return self._without(
+        return self._blank(
             view,
             ("id", "schema_id", "type_oid", "array_type_oid"),
-            (*_READ_WHEN_RUN, "column_acls", "column_comments", "depends_on", "depends_on_columns", *ignored),
+            (*_RUNTIME_FIELDS, "column_acls", "column_comments", "depends_on", "depends_on_columns", *ignored),
             columns=self._columns(view),
             query=self._text(view.query),
             bindings=view.bindings and self._bindings(view.bindings),
@@ -95,7 +95,7 @@ class _Blanks:
         """Blank the oids of relations, keys and enums. Oid constants prevent sharing, as a cast could hide them."""
         self.is_known &= all(oid < FIRST_USER_OID for oid in bindings.oids(Sort.CONSTANT))
         names = [
-            self._without(
+            self._blank(
                 name,
                 (),
                 written=[None if word == self._schema else word for word in name.written[:-1]] + [name.written[-1:]],
@@ -105,15 +105,15 @@ class _Blanks:
             for name in bindings.names
         ]
         relations = bindings.oids(Sort.RELATION)
-        return names, [self._without(row, ("oid",) if row.oid in relations else ()) for row in bindings.rows]
+        return names, [self._blank(row, ("oid",) if row.oid in relations else ()) for row in bindings.rows]
 
     def sequence(self, sequence: Sequence) -> Any:
         """Blank a sequence. A plan depends only on its oid."""
-        return self._without(sequence, ("id", "schema_id"), (*_READ_WHEN_RUN, "owner", "storage_id", "owned_by"))
+        return self._blank(sequence, ("id", "schema_id"), (*_RUNTIME_FIELDS, "owner", "storage_id", "owned_by"))
 
     def _columns(self, relation: Table | View) -> list[Any]:
         return [
-            self._without(
+            self._blank(
                 column,
                 (),
                 type_oid=self._type(column.type_oid),
@@ -124,23 +124,23 @@ class _Blanks:
         ]
 
     def _index(self, index: Any) -> Any:
-        parts = [self._without(part, (), expression=self._expression(part.expression)) for part in index.columns]
+        parts = [self._blank(part, (), expression=self._expression(part.expression)) for part in index.columns]
         predicate = self._expression(index.predicate)
-        return self._without(index, ("id", "constraint_oid"), ("number", "comment"), columns=parts, predicate=predicate)
+        return self._blank(index, ("id", "constraint_oid"), ("number", "comment"), columns=parts, predicate=predicate)
 
     def _triggers(self, relation: Table | View) -> list[Any]:
         """Blank the triggers. A trigger's function and arguments are read from the table's descriptor when it fires."""
         return [
-            self._without(one, ("oid",), ("routine", "arguments", "comment"), condition=self._expression(one.condition))
+            self._blank(one, ("oid",), ("routine", "arguments", "comment"), condition=self._expression(one.condition))
             for one in relation.triggers
         ]
 
     def _policy(self, policy: Any) -> Any:
         """Blank a policy. Its roles may differ, because `matching` compares which policies apply."""
         using, check = (query and self.view(query, "owner") for query in (policy.using, policy.check))
-        return self._without(policy, ("oid",), ("roles", "comment"), using=using, check=check)
+        return self._blank(policy, ("oid",), ("roles", "comment"), using=using, check=check)
 
-    def _without(self, descriptor: Any, oids: tuple[str, ...], ignored: tuple[str, ...] = (), **parts: object) -> Any:
+    def _blank(self, descriptor: Any, oids: tuple[str, ...], ignored: tuple[str, ...] = (), **parts: object) -> Any:
         for name in oids:
             value = getattr(descriptor, name)
             parts[name] = [self._oid(one) for one in value] if isinstance(value, tuple) else self._oid(value)
@@ -163,7 +163,7 @@ class _Blanks:
         stored = None if text is None else unpacked(text)
         if stored is None:
             return self._text(text)
-        drawn = {
+        sequences = {
             name.written[0]: name.oid
             for name in stored.bindings.names
             if name.sort is Sort.CONSTANT
@@ -171,9 +171,9 @@ class _Blanks:
             and 0 < stored.text.count(f"nextval('{name.written[0]}'") == stored.text.count(f"'{name.written[0]}'")
         }
         others = [
-            name for name in stored.bindings.names if name.sort is not Sort.CONSTANT or name.written[0] not in drawn
+            name for name in stored.bindings.names if name.sort is not Sort.CONSTANT or name.written[0] not in sequences
         ]
-        return self._text(stored.text, drawn), self._bindings(replace(stored.bindings, names=tuple(others)))
+        return self._text(stored.text, sequences), self._bindings(replace(stored.bindings, names=tuple(others)))
 
     def _text(self, text: str | None, sequences: dict[str, int] | None = None) -> list[object] | None:
         if text is None:
