@@ -31,7 +31,7 @@ class TermMaker:
         self._parts = index.columns
         self._space = space = IndexSpace(table, index)
         self._terms = [one.keys for one in space.classes]
-        self._heads = [space.term_keys(number) for number in range(len(self._terms))]
+        self._prefixes = [space.term_keys(number) for number in range(len(self._terms))]
         self._primary = parts_of(table, table.indexes[0])
 
     def entries(
@@ -50,14 +50,14 @@ class TermMaker:
             binary([self._space.digest(number, value) for value in coded.values]).take(pa.array(coded.codes))
             for number, coded in enumerate(values[: self._space.repeated])
         ]
-        tails = joined_columns(block, self._primary, count)
+        suffixes = joined_columns(block, self._primary, count)
         if digests:
-            tails = pc.binary_join_element_wise(*digests, tails, b"")
+            suffixes = pc.binary_join_element_wise(*digests, suffixes, b"")
         keys, rows = [], []
         for number, coded in enumerate(values):
-            heads, of_row = self._of_column(number, coded)
-            keys.append(pc.binary_join_element_wise(heads, tails.take(pa.array(of_row)), b""))
-            rows.append(of_row)
+            prefixes, row_numbers = self._of_column(number, coded)
+            keys.append(pc.binary_join_element_wise(prefixes, suffixes.take(pa.array(row_numbers)), b""))
+            rows.append(row_numbers)
         return pa.concat_arrays(keys), np.concatenate(rows)
 
     def _of_column(self, number: int, coded: Coded) -> tuple[pa.Array, Places]:
@@ -69,10 +69,10 @@ class TermMaker:
             if value is not None:
                 terms += dict.fromkeys(terms_of(value))
             ends.append(len(terms))
-        known = binary(terms).dictionary_encode()
-        heads = binary(self._heads[number].keys(known.dictionary.to_pylist(), b""))
-        lists = pa.ListArray.from_arrays(pa.array(ends, pa.int32()), known.indices).take(pa.array(coded.codes))
-        return heads.take(lists.flatten()), pc.list_parent_indices(lists).to_numpy()
+        dictionary = binary(terms).dictionary_encode()
+        prefixes = binary(self._prefixes[number].keys(dictionary.dictionary.to_pylist(), b""))
+        lists = pa.ListArray.from_arrays(pa.array(ends, pa.int32()), dictionary.indices).take(pa.array(coded.codes))
+        return prefixes.take(lists.flatten()), pc.list_parent_indices(lists).to_numpy()
 
 
 def maker_of(table: Table, index: Index) -> EntryMaker | TermMaker:

@@ -106,11 +106,11 @@ def declared_name(oid: int, typmod: int | None, catalog: CatalogSnapshot, search
 
 def routine_name(routine: Routine, catalog: CatalogSnapshot, search_path: Sequence[str]) -> str:
     """The routine's SQL name, schema-qualified unless it is the first in the path with its signature."""
-    wanted = signature(routine)
+    own_signature = signature(routine)
     for name in search_path:
         schema = catalog.schema_by_name(name)
         for other, _ in catalog.routines.named(routine.name) if schema is not None else ():
-            if schema is not None and other.schema_id == schema.id and signature(other) == wanted:
+            if schema is not None and other.schema_id == schema.id and signature(other) == own_signature:
                 if other.id == routine.id:
                     return quote_identifier(routine.name)
                 break
@@ -130,9 +130,9 @@ def chain_of(domain: Domain, catalog: CatalogSnapshot) -> list[Domain]:
     """The domain and those that it is based on, starting with the innermost."""
     chain = [domain]
     while chain[0].parent:
-        below = catalog.domain_by_id(chain[0].parent)
-        assert below is not None, "a domain that another is made of is not dropped without it"
-        chain.insert(0, below)
+        parent = catalog.domain_by_id(chain[0].parent)
+        assert parent is not None, "a domain that another is made of is not dropped without it"
+        chain.insert(0, parent)
     return chain
 
 
@@ -152,7 +152,7 @@ def type_below(oid: int) -> set[int]:
 
 
 @contextmanager
-def naming_types(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
+def with_type_names(catalog: CatalogSnapshot, search_path: Sequence[str]) -> Iterator[None]:
     """Rewrite errors raised within the block, so that types written by oid appear under their names."""
     try:
         yield

@@ -68,8 +68,8 @@ class AccessReader:
         self._has_lists = any(match.many for match in access.equal)
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
-        places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
-        self._parameters = places if len(places) == len(access.equal) else None
+        param_indexes = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
+        self._parameters = param_indexes if len(param_indexes) == len(access.equal) else None
         """The parameter index of each equality value, or None unless all the values are parameters."""
 
     @staticmethod
@@ -102,7 +102,7 @@ class AccessReader:
             values = [match(row, ctx) for match in self._matches]
         else:
             params = ctx.params
-            values = [params[place] for place in self._parameters]
+            values = [params[index] for index in self._parameters]
         if _has_null(values):
             return None
         assert self._entry_key is not None, "asked of a point access"
@@ -137,7 +137,7 @@ class AccessReader:
         if self._ctids is not None:
             return united(self._ctids.spans(row, ctx))
         if self._region is not None:
-            return united(self._spans_in(self._region, row, ctx))
+            return united(self._region_spans(self._region, row, ctx))
         if not self._has_lists:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
@@ -160,7 +160,7 @@ class AccessReader:
         """Whether one of the values is NULL in a condition other than IS NULL, so that no row can match."""
         return None in values and sum([value is None for value in values]) > self._nulls
 
-    def _spans_in(self, region: Searches, row: Any, ctx: Any) -> list[Bounds]:
+    def _region_spans(self, region: Searches, row: Any, ctx: Any) -> list[Bounds]:
         """Return the spans for the searches on the column after the equalities. They can overlap."""
         stretches = stretches_of(region.lookups(row, ctx), ctx)
         if not stretches:

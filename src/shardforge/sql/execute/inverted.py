@@ -78,8 +78,8 @@ class InvertedReader:
         needs_all = question.least == len(question.parts)
         count = most + 1 if needs_all else 0
         for part in question.parts:
-            own = await self.entries_up_to(part, run, most if needs_all else most - count)
-            count = min(count, own) if needs_all else count + own
+            part_count = await self.entries_up_to(part, run, most if needs_all else most - count)
+            count = min(count, part_count) if needs_all else count + part_count
             if (count <= most) is needs_all:
                 break
         return count
@@ -87,27 +87,27 @@ class InvertedReader:
     async def _all(self, parts: Sequence[KeyQuery], run: Run) -> Keys:
         """Intersect the parts: first the single terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
-        rows = await self._rarest(terms, run) if terms else None
+        rows = await self._intersect_terms(terms, run) if terms else None
         for part in parts:
             if isinstance(part, Some) and (rows is None or len(rows) > FEW):
                 found = await self.row_keys(part, run)
                 rows = found if rows is None else {key: None for key in rows if key in found}
         return rows or {}
 
-    async def _rarest(self, terms: Sequence[KeyQuery], run: Run) -> Keys:
+    async def _intersect_terms(self, terms: Sequence[KeyQuery], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
         sources = [self.entries(term, run) for term in terms]
         rows: Keys | None = None
         try:
-            left = list(range(len(terms)))
-            while left:
-                for number in list(left):
+            unfinished = list(range(len(terms)))
+            while unfinished:
+                for number in list(unfinished):
                     chunk = await sources[number].next(BATCH_ROWS)
                     if chunk is not None:
                         run.exec.keys_read += len(chunk)
                         found[number].update({entry[1]: None for entry in chunk})
                         continue
-                    left.remove(number)
+                    unfinished.remove(number)
                     entries = found[number]
                     rows = entries if rows is None else {key: None for key in rows if key in entries}
                     if len(rows) <= FEW:
@@ -129,15 +129,15 @@ class InvertedReader:
         return run.reader.open_scan(self._space.term_spans(term), reverse=False)
 
 
-async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
-    """Count the entries in the spans, stopping once there are more than `most`.
+async def count_up_to(spans: list[Bounds], run: Run, limit: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
+    """Count the entries in the spans, stopping once there are more than `limit`.
 
     The first entries are appended to `kept`, up to KEPT_MAX.
     """
     count = 0
     scan = run.reader.open_scan(spans, reverse=False)
     try:
-        while count <= most and (chunk := await scan.next(min(most + 1 - count, BATCH_ROWS))) is not None:
+        while count <= limit and (chunk := await scan.next(min(limit + 1 - count, BATCH_ROWS))) is not None:
             count += len(chunk)
             if kept is not None and count <= KEPT_MAX:
                 kept += chunk

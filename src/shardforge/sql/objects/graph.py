@@ -40,7 +40,7 @@ from shardforge.sql.catalog.grants import DefaultPrivileges
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, IndexRelation
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, OperatorFamily, SearchDictionary
-from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, EXTENSION_METHODS
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.usertypes import named_types
@@ -412,7 +412,7 @@ def _of_extension(catalog: CatalogSnapshot, extension: Extension) -> Iterator[Ed
         kinds.CAST: [row.oid for row in pgdata.casts().values() if pgdata.extension_of(row.oid) == name],
         kinds.SEARCH_DICTIONARY: [UNACCENT] * has_unaccent,
         kinds.SEARCH_TEMPLATE: [_UNACCENT_TEMPLATE.oid] * has_unaccent,
-        kinds.ACCESS_METHOD: [ACCESS_METHODS[method] for method, source in OF_EXTENSIONS.items() if source == name],
+        kinds.ACCESS_METHOD: [ACCESS_METHODS[method] for method, source in EXTENSION_METHODS.items() if source == name],
         kinds.OPCLASS: classes,
         kinds.OPFAMILY: classes,
     }

@@ -9,7 +9,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.objects.graph import Edge, dependencies, role_dependencies
 from shardforge.sql.stored.references import NORMAL, REPLACEABLE, REQUIRED
-from shardforge.sql.virtual.base import Record, kept_rows_of, kept_rows_of_each, rows_of
+from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, rows_of
 from shardforge.sql.virtual.row_cache import Divided
 
 
@@ -26,17 +26,17 @@ def _row(edge: Edge) -> Record:
     }
 
 
-@kept_rows_of_each("pg_depend", Divided.BY_NAMED_OBJECT)
-@kept_rows_of_each("pg_depend", Divided.BY_TYPE)
-@kept_rows_of_each("pg_depend", Divided.BY_ROUTINE)
-@kept_rows_of_each("pg_depend", Divided.BY_RELATION)
+@cached_rows_of_each("pg_depend", Divided.BY_NAMED_OBJECT)
+@cached_rows_of_each("pg_depend", Divided.BY_TYPE)
+@cached_rows_of_each("pg_depend", Divided.BY_ROUTINE)
+@cached_rows_of_each("pg_depend", Divided.BY_RELATION)
 def pg_depend(ctx: VirtualContext, found: Descriptor | Known) -> Iterator[Record]:
     """The dependencies of one descriptor and its parts."""
     edges = dependencies(ctx.snapshot, found.routine if isinstance(found, Known) else found)
     return (_row(edge) for edge in edges if edge.type != REQUIRED)
 
 
-@kept_rows_of("pg_depend")
+@cached_rows_of("pg_depend")
 def database_depends(ctx: VirtualContext) -> Iterator[Record]:
     """The dependencies of extensions, of their members, and of default privileges."""
     for holder in (*ctx.snapshot.extensions, ctx.snapshot.database):

@@ -30,7 +30,7 @@ from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.tables.alter_constraints import drop_key
 from shardforge.sql.ddl.tables.drop_column import remove_column
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.inheritance import with_place
+from shardforge.sql.ddl.tables.inheritance import with_inheritance
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.objects.addresses import Address, Located, locate
 from shardforge.sql.objects.cascade import Cascade
@@ -181,7 +181,7 @@ def _unlink(ddl: Ddl, changed: dict[int, Any], tables: list[Table], keys: list[F
     for oid in {one for table in tables if table.inheritance is not None for one in table.inheritance.parents}:
         if (parent := left(oid)) is not None and parent.inheritance is not None:
             children = tuple(one for one in parent.inheritance.children if one not in dropped)
-            changed[oid] = with_place(parent, replace(parent.inheritance, children=children))
+            changed[oid] = with_inheritance(parent, replace(parent.inheritance, children=children))
     for oid in dict.fromkeys(key.target for key in keys):
         if (target := left(oid)) is not None:
             others = filter(None, map(left, target.referenced_by))

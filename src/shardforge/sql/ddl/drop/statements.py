@@ -15,7 +15,7 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.if_exists import drop_absent
 from shardforge.sql.ddl.drop.removal import drop_objects
-from shardforge.sql.ddl.names import is_of_kind, refuse_kind, shown, split_name, sql_words, system_catalog
+from shardforge.sql.ddl.names import is_of_kind, shown, split_name, sql_words, system_catalog_error, wrong_kind_error
 from shardforge.sql.ddl.objects.lookup import find_object, name_parts, require_owner
 from shardforge.sql.ddl.routines.functions import find_routine
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -93,9 +93,9 @@ def _find(ddl: Ddl, kind: ObjectKind, item: Node, *, missing_ok: bool) -> Addres
         sqlstate = "42704" if kind.syntax == "OBJECT_INDEX" else "42P01"
         raise QueryError(f'{kind.word} "{shown(schema, name)}" does not exist', sqlstate)
     if isinstance(found, VirtualTable):
-        raise system_catalog(found)
+        raise system_catalog_error(found)
     if not is_of_kind(found, kind.syntax):
-        error, actual = refuse_kind(found, kind.word), word_of(found)
+        error, actual = wrong_kind_error(found, kind.word), word_of(found)
         error.hint = f"Use DROP {actual.upper()} to remove {'an' if actual == 'index' else 'a'} {actual}."
         raise error
     return address_of(found)

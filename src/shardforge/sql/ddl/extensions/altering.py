@@ -48,8 +48,8 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
     if kind in ("DATABASE", "EXTENSION", "INDEX", "PUBLICATION", "ROLE", "STATISTIC_EXT", "SUBSCRIPTION", "TABLESPACE"):
         raise QueryError("cannot add an object of this type to an extension", "42P17")
     extension = await altered_extension(ddl, node["extname"], TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    member = await _locked(ddl, node["objtype"], node["object"])
-    holder, what = members.extension_with(ddl.catalog, member), describe_member(ddl, member)
+    member = await _lock_member(ddl, node["objtype"], node["object"])
+    holder, what = members.owning_extension(ddl.catalog, member), describe_member(ddl, member)
     if node["action"] < 0:
         if holder is None or holder.id != extension.id:
             raise QueryError(f'{what} is not a member of extension "{extension.name}"', "55000")
@@ -68,7 +68,7 @@ async def alter_members(ddl: Ddl, node: Node) -> str:
     return "ALTER EXTENSION"
 
 
-async def _locked(ddl: Ddl, syntax: str, target: Node) -> Member:
+async def _lock_member(ddl: Ddl, syntax: str, target: Node) -> Member:
     """Check that the user owns an object, and lock it against a concurrent DROP or ALTER EXTENSION ... ADD."""
     address = find_object(ddl, syntax, target)
     found = locate(ddl.catalog, address)
@@ -115,7 +115,7 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
 def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
     name = extension.name
     if ddl.ctx.access is not None and extension.from_files:
-        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
+        ownership.check_create_in_schema(ddl.ctx.access, ddl.catalog, schema.id)
     if schema.id in extension.members:
         message = f'cannot move extension "{name}" into schema "{schema.name}"'
         raise QueryError(f"{message} because the extension contains the schema", "55000")

@@ -20,13 +20,13 @@ from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.indexes import VECTOR_METHODS, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
-from shardforge.sql.catalog.object_names import refuse_own_class, require_method
+from shardforge.sql.catalog.object_names import reject_user_class, require_method
 from shardforge.sql.catalog.operator_classes import (
+    class_input_type,
     class_named,
     class_of,
     default_class,
     index_layout,
-    type_taken,
 )
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -48,9 +48,9 @@ from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-_SINGLE: Final = ("hash", "spgist", *VECTOR_METHODS)
+_SINGLE_COLUMN_METHODS: Final = ("hash", "spgist", *VECTOR_METHODS)
 """The access methods that allow only one column."""
-_WITHOUT_EFFECT: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
+_INEFFECTIVE_CLASSES: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
 """The operator classes that are accepted but do not speed up any operator."""
 
 
@@ -123,7 +123,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
     """Send a notice for each kind of query that the index would speed up in PostgreSQL but does not here."""
     for part, own in zip(index.columns, index_layout(index).classes, strict=True):
         used = class_of(index.method, part)
-        if used is not None and (own is UNKEYED or (index.method, used.opcname) in _WITHOUT_EFFECT):
+        if used is not None and (own is UNKEYED or (index.method, used.opcname) in _INEFFECTIVE_CLASSES):
             message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
             ddl.notice(message, detail="Queries with these operators scan the table.")
         elif used is not None and index.method == "btree" and not own.is_ordered:
@@ -142,7 +142,7 @@ def check_method(ddl: Ddl, node: Node) -> None:
         raise QueryError(f'access method "{method}" does not support unique indexes', "0A000")
     if method not in ("btree", "gist", "spgist") and node.get("indexIncludingParams"):
         raise QueryError(f'access method "{method}" does not support included columns', "0A000")
-    if method in _SINGLE and len(node["indexParams"]) > 1:
+    if method in _SINGLE_COLUMN_METHODS and len(node["indexParams"]) > 1:
         raise QueryError(f'access method "{method}" does not support multicolumn indexes', "0A000")
 
 
@@ -180,7 +180,7 @@ def index_part(
     else:
         column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
     names = strings(node.get("opclass", []))
-    refuse_own_class(ddl.catalog, method, names, ddl.search_path)
+    reject_user_class(ddl.catalog, method, names, ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
     part, class_name = IndexColumn(column_id, expression, type_oid, descending, nulls_first), names[-1] if names else ""
     if may_cast:
@@ -191,8 +191,8 @@ def index_part(
     else:
         require_keys(type_oid, method, enforces=enforces)
     if "collation" in node:
-        wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
-        part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
+        requested = check_collation(ddl, {"collname": node["collation"]}, type_oid)
+        part = replace(part, collation="" if requested == collation_below(table, part) else requested or "default")
     elif expression is not None and collatable(type_oid):
         own, below = collation_of_stored(expression, table, expressions.environment(ddl)), collation_below(table, part)
         default = ddl.catalog.database.text_order
@@ -211,7 +211,7 @@ def for_class(ddl: Ddl, table: Table, part: IndexColumn, method: str, class_name
     If that changes the type of a table column, it is stored as an expression (see `as_declared`).
     """
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
-    taken = type_taken(method, class_name, part.type_oid, sources)
+    taken = class_input_type(method, class_name, part.type_oid, sources)
     if taken == part.type_oid:
         return part
     if part.type_oid == oids.INT4:  # an oid is unsigned, so this cast is a real conversion here
@@ -230,7 +230,7 @@ def naming_expression(ddl: Ddl, table: Table, column_id: int) -> str:
 def with_class(part: IndexColumn, method: str, name: str, declared_type: int, sources: frozenset[str]) -> IndexColumn:
     """Record a column's operator class, unless it is the default of its declared type. Raises: 42704, 42804."""
     named = class_named(method, name, part.type_oid, sources)
-    is_default = named == default_class(method, type_taken(method, "", declared_type, sources))
+    is_default = named == default_class(method, class_input_type(method, "", declared_type, sources))
     return replace(part, operator_class="" if is_default else named.opcname)
 
 
@@ -286,7 +286,7 @@ def included(table: Table, node: Node) -> int:
 async def rename_index(ddl: Ddl, found: IndexRelation, name: str) -> None:
     """Rename an index. This also renames its constraint, because both are stored as one object."""
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    ddl.ensure_free(schema_of(ddl, table), name)
+    ddl.ensure_name_unused(schema_of(ddl, table), name)
     if found.index.constraint and name in table.constraint_names():
         raise build.duplicate_constraint(name, table.name)
     indexes = tuple(replace(index, name=name) if index.id == found.index.id else index for index in table.indexes)

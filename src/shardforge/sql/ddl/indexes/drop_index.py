@@ -16,16 +16,16 @@ async def forget_reference(ddl: Ddl, target_id: int, owner: Table) -> None:
     if target is None or any(key.target == target_id for key in owner.foreign_keys):
         return
     target = await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
-    kept = tuple(oid for oid in target.referenced_by if oid != owner.id)
-    if kept != target.referenced_by:
-        await ddl.revise(target, referenced_by=kept)
+    remaining = tuple(oid for oid in target.referenced_by if oid != owner.id)
+    if remaining != target.referenced_by:
+        await ddl.revise(target, referenced_by=remaining)
 
 
 async def remove_index(ddl: Ddl, table: Table, index: Index) -> Table:
     """Remove the index from its table and schedule its entries for deletion."""
     current = ddl.existing_table(table.id)
-    kept = tuple(i for i in current.indexes if i.id != index.id)
-    changed = replace(current, indexes=kept, version=current.version + 1)
+    remaining = tuple(i for i in current.indexes if i.id != index.id)
+    changed = replace(current, indexes=remaining, version=current.version + 1)
     await ddl.mark_dropped(current, (index.number,))
     await ddl.put(changed)
     return changed

@@ -16,10 +16,10 @@ from shardforge.encoding.storedtypes import subtype_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
+from shardforge.sql.catalog.keyspace import IndexSpace, equality_positions, guard_of
 from shardforge.sql.ddl.backfill.by_rows import Row, index_writer, scan_rows
 from shardforge.sql.ddl.integrity.findings import Subject
-from shardforge.sql.ddl.integrity.indexes import keyed_row
+from shardforge.sql.ddl.integrity.indexes import describe_keyed_row
 from shardforge.sql.ddl.integrity.sorting import Item, Sorter, items_of, unsharded
 from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
@@ -70,12 +70,12 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
     writer = index_writer(ddl, table, index)
     comparison = Comparison(writer)
     sweep = _Sweep(index, comparison, context)
-    group_of, places = IndexSpace(table, guard_of(index)).unique_key, equal_places(index)
+    group_of, positions = IndexSpace(table, guard_of(index)).unique_key, equality_positions(index)
 
     def make(key: bytes, row: Row) -> list[Item]:
         if not writer.entries(row, context) or None in (values := writer.values(row, context)):
             return []
-        group = group_of([values[place] for place in places], ())
+        group = group_of([values[position] for position in positions], ())
         return [(group + sweep.start(values), group, key, tuple(values))]
 
     with Sorter(ddl) as sorter, context.account() as account:
@@ -106,11 +106,11 @@ class _Sweep:
         self._context, self._extent = context.eval, comparison.extent
         self._encode_edge = key_encoder([(oids.FLOAT8, False, False)])
         self._place: int | None = None
-        for place, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
+        for position, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
             operator, kind = pgdata.operator_by_oid(oid), part.type_oid
             assert operator is not None, "exclusions have built-in operators"
             if subtype_of(kind) and operator.oprname == "&&":
-                self._place = place
+                self._place = position
                 self._overlaps = comparer_of(operator.oprcode, kind, kind)
                 self._encode_range = key_encoder([(kind, False, False)])
                 break
@@ -130,4 +130,4 @@ class _Sweep:
 
 
 def _pair(subject: Subject, writer: IndexWriter, one: bytes, other: bytes) -> str:
-    return f"{keyed_row(subject, writer, one)} and {keyed_row(subject, writer, other)}"
+    return f"{describe_keyed_row(subject, writer, one)} and {describe_keyed_row(subject, writer, other)}"

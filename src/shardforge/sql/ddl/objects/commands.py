@@ -24,7 +24,7 @@ from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.altering import move_extension
 from shardforge.sql.ddl.indexes.create_index import rename_index
-from shardforge.sql.ddl.names import checked_name, find_user_relation, refuse_kind, sql_words
+from shardforge.sql.ddl.names import checked_name, find_user_relation, sql_words, wrong_kind_error
 from shardforge.sql.ddl.objects.conflicts import check_available
 from shardforge.sql.ddl.objects.lookup import (
     change_fields,
@@ -147,7 +147,7 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         await move_extension(ddl, name_parts(node["object"])[0], node["newschema"])
     elif (found := await _altered(ddl, node, syntax)) is not None:
         if isinstance(found.part, Index):
-            raise refuse_kind(found.part, "table, view, or sequence")
+            raise wrong_kind_error(found.part, "table, view, or sequence")
         await _move(ddl, await _locked(ddl, found), node["newschema"])
     return f"ALTER {sql_words(syntax)}"
 

@@ -42,11 +42,11 @@ from shardforge.sql.ddl.names import (
     find_dotted,
     is_of_kind,
     range_name,
-    refuse_kind,
     shown,
     sql_words,
     strings,
-    system_catalog,
+    system_catalog_error,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.functions import altered_routine
@@ -105,7 +105,7 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
         case kinds.CLASS if syntax != "OBJECT_COLUMN":
             relation = find_dotted(ddl, names)
             if not is_of_kind(relation, syntax):
-                raise refuse_kind(relation, kind.word)
+                raise wrong_kind_error(relation, kind.word)
             return address_of(relation)
         case kinds.NAMESPACE:
             return address_of(ddl.catalog.schema_for_lookup(names[0], ddl.search_path))
@@ -131,9 +131,9 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> StoredRelation | IndexRelat
         ddl.skip_missing(text, "42P01", missing_ok=bool(node.get("missing_ok")))
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
-        raise system_catalog(found)
+        raise system_catalog_error(found)
     if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
-        raise refuse_kind(found, BY_SYNTAX[kind].word)
+        raise wrong_kind_error(found, BY_SYNTAX[kind].word)
     return found
 
 
@@ -249,6 +249,6 @@ async def change_fields(ddl: Ddl, found: Located, /, *others: Located, **fields:
     if "owner" in fields:
         ownership.check_new_owner(access, fields["owner"], found.part.schema_id)
     if "schema_id" in fields:
-        ownership.check_place(access, ddl.catalog, fields["schema_id"])
+        ownership.check_create_in_schema(access, ddl.catalog, fields["schema_id"])
     with ddl.permitted():
         await ddl.put(*changed)

@@ -18,18 +18,18 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table, View, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.databases import rename_database
-from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.indexes.statistics import rewrite_statistics_expressions
 from shardforge.sql.ddl.names import (
-    refuse_kind,
     schema_of,
+    wrong_kind_error,
 )
 from shardforge.sql.ddl.objects.lookup import find_altered
 from shardforge.sql.ddl.privileges.roles import rename_role
-from shardforge.sql.ddl.replication.dependents import retext_row_filters
+from shardforge.sql.ddl.replication.dependents import rewrite_row_filters
 from shardforge.sql.ddl.routines.triggers import rename_trigger
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.inherited_changes import renamed_along
+from shardforge.sql.ddl.tables.inherited_changes import descendants_to_rename
 from shardforge.sql.ddl.tables.table_texts import retexted
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.ddl.usertypes.composite_types import rename_attribute
@@ -48,7 +48,7 @@ async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
 
 
 async def _rename_with_descendants(ddl: Ddl, found: Table | View, node: Node, name: str) -> None:
-    members = renamed_along(ddl, found, node) if isinstance(found, Table) else []
+    members = descendants_to_rename(ddl, found, node) if isinstance(found, Table) else []
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     for relation in (found, *members):
@@ -75,8 +75,8 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
     async with values_follow(ddl, relation, fields_of(changed)):
         await ddl.put(changed)
     if isinstance(changed, Table):
-        await retext_statistics(ddl, relation, changed)
-        await retext_row_filters(ddl, relation, changed)
+        await rewrite_statistics_expressions(ddl, relation, changed)
+        await rewrite_row_filters(ddl, relation, changed)
     for partition in partitions_of(ddl.catalog, changed) if isinstance(changed, Table) else ():
         await _rename_column_of(ddl, partition, old, name)
 
@@ -86,8 +86,8 @@ async def _rename_constraint(ddl: Ddl, node: Node, name: str) -> None:
     if found is None:
         return
     if not isinstance(found, Table):
-        raise refuse_kind(found, "table")
-    members = renamed_along(ddl, found, node)
+        raise wrong_kind_error(found, "table")
+    members = descendants_to_rename(ddl, found, node)
     for relation in (found, *members):  # lock all before any change: one of them may gain a child concurrently
         await ddl.lock_exclusively(relation)
     for relation in (found, *members):
@@ -104,7 +104,7 @@ async def _rename_constraint_of(ddl: Ddl, found: Table, old: str, name: str) -> 
         raise build.duplicate_constraint(name, table.name)
     for index in table.indexes:
         if index.constraint and index.name == old:
-            ddl.ensure_free(schema_of(ddl, table), name)
+            ddl.ensure_name_unused(schema_of(ddl, table), name)
     await ddl.put(
         replace(
             not_null.renamed(table, old, name),

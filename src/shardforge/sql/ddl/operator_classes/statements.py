@@ -36,9 +36,9 @@ async def create_family(ddl: Ddl, node: Node) -> str:
     """CREATE OPERATOR FAMILY."""
     schema, name = creation_place(ddl, strings(node["opfamilyname"]))
     method = _method(ddl, node, "create an operator family")
-    made = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
-    _ensure_new(ddl, made)
-    await ddl.put(made)
+    family = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
+    _ensure_new(ddl, family)
+    await ddl.put(family)
     return "CREATE OPERATOR FAMILY"
 
 
@@ -61,9 +61,9 @@ async def create_class(ddl: Ddl, node: Node) -> str:
         raise QueryError("storage type specified more than once", "42P17")
     if stored not in ([], [type_oid]):
         raise QueryError(f"storage type cannot be different from data type{for_method(method)}", "42P17")
-    made = OperatorClass(await ddl.new_oid(), name, schema.id, method, family.id, type_oid, ddl.owner)
-    _ensure_new(ddl, made)
-    await ddl.put(_with_members(family, members, [made, *_classes(ddl, family)]), made)
+    operator_class = OperatorClass(await ddl.new_oid(), name, schema.id, method, family.id, type_oid, ddl.owner)
+    _ensure_new(ddl, operator_class)
+    await ddl.put(_with_members(family, members, [operator_class, *_classes(ddl, family)]), operator_class)
     return "CREATE OPERATOR CLASS"
 
 
@@ -116,8 +116,8 @@ def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list
         if any(other.slot == member.slot for other in family.members):
             raise QueryError(f'{_shown(*member.slot)} already exists in operator family "{family.name}"', "42710")
         is_needed = member.kind == "operator" or member.number == 1
-        needing = (one.id for one in classes if is_needed and member.left == member.right == one.type_oid)
-        members.append(replace(member, of_class=next(needing, 0)))
+        requiring_classes = (one.id for one in classes if is_needed and member.left == member.right == one.type_oid)
+        members.append(replace(member, of_class=next(requiring_classes, 0)))
     return replace(family, members=tuple(members), version=family.version + 1)
 
 

@@ -38,14 +38,14 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
     """Describe the objects that prevent dropping a role, in PostgreSQL's wording."""
     found = []
     for database in ddl.store.databases():
-        here = database.id == ddl.database_id
-        catalog = ddl.catalog if here else ddl.store.current(database.name)
-        edges = [edge for edge in _edges_to(catalog, (role.id,)) if here or edge.dependent.catalog != DATABASE]
+        is_current = database.id == ddl.database_id
+        catalog = ddl.catalog if is_current else ddl.store.current(database.name)
+        edges = [edge for edge in _edges_to(catalog, (role.id,)) if is_current or edge.dependent.catalog != DATABASE]
         said = [f"{_RELATIONSHIPS[edge.type]} {describe(catalog, ddl.search_path, edge.dependent)}" for edge in edges]
         for large in await large_objects_of(ddl, catalog, (role.id,)):
             word = "owner of" if large.owner == role.id else "privileges for"
             said.append(f"{word} large object {large.oid}")
-        if here:
+        if is_current:
             found += said
         elif said:
             found.append(f"{len(said)} object{'s' * (len(said) > 1)} in database {database.name}")
@@ -102,22 +102,22 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     await drop_objects(ddl, owned, cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)
     with ddl.permitted():
-        for left in role_referrers(ddl.catalog, roles):
-            version, made = ddl.catalog.database.postgresql_version, left
-            if isinstance(left, Extension):
-                made = with_functions(left, (_stripped(one, roles, version) for one in functions_of(left)))
-            elif isinstance(left, Securable):
-                made = _stripped(left, roles, version)
-            if made is not left:
+        for survivor in role_referrers(ddl.catalog, roles):
+            version, made = ddl.catalog.database.postgresql_version, survivor
+            if isinstance(survivor, Extension):
+                made = with_functions(survivor, (_without_roles(one, roles, version) for one in functions_of(survivor)))
+            elif isinstance(survivor, Securable):
+                made = _without_roles(survivor, roles, version)
+            if made is not survivor:
                 await ddl.put(made)
         database = ddl.catalog.database
-        kept = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
-        if kept != database.default_acls:
-            await ddl.put(replace(database, default_acls=kept))
+        remaining_acls = tuple(filter(None, [_default_without(entry, roles) for entry in database.default_acls]))
+        if remaining_acls != database.default_acls:
+            await ddl.put(replace(database, default_acls=remaining_acls))
     return "DROP OWNED"
 
 
-def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
+def _without_roles[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
     """Remove the given roles from an object's ACLs and policies."""
     for role in roles:
         if found.acl is not None:
@@ -125,8 +125,8 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
             acl = without_role(before, role, found.owner)
             found = found if acl == before else replace(found, acl=as_stored(acl, version))
         if isinstance(found, (Table, View)) and found.column_acls:
-            left = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
-            columns = {n: acl for n, acl in left.items() if acl}
+            stripped_acls = {n: without_role(acl, role, found.owner) for n, acl in found.column_acls.items()}
+            columns = {n: acl for n, acl in stripped_acls.items() if acl}
             found = found if columns == found.column_acls else replace(found, column_acls=columns)
     if isinstance(found, Table) and any(roles.intersection(policy.roles) for policy in found.policies):
         found = replace(found, policies=tuple(_policies_without(found, roles)), version=found.version + 1)
@@ -136,9 +136,9 @@ def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int)
 def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
     """Yield a table's policies without the roles. A policy that loses all its roles is dropped: none means PUBLIC."""
     for policy in table.policies:
-        left = tuple(role for role in policy.roles if role not in roles)
-        if left or not policy.roles:
-            yield policy if left == policy.roles else replace(policy, roles=left)
+        remaining = tuple(role for role in policy.roles if role not in roles)
+        if remaining or not policy.roles:
+            yield policy if remaining == policy.roles else replace(policy, roles=remaining)
 
 
 # ---- default privileges --------------------------------------------------------------------------
@@ -147,8 +147,8 @@ def _policies_without(table: Table, roles: set[int]) -> Iterator[Policy]:
 def _default_without(entry: DefaultPrivileges, roles: Container[int]) -> DefaultPrivileges | None:
     """Remove the roles from a default privileges entry. Returns None if the entry is no longer needed."""
     acl = tuple(grant for grant in entry.acl if grant.grantee not in roles)
-    usual = () if entry.schema else defaults(entry.kind, entry.role)
-    return None if entry.role in roles or set(acl) == set(usual) else replace(entry, acl=acl)
+    default_acl = () if entry.schema else defaults(entry.kind, entry.role)
+    return None if entry.role in roles or set(acl) == set(default_acl) else replace(entry, acl=acl)
 
 
 async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
@@ -175,13 +175,13 @@ async def alter_default_privileges(ddl: Ddl, node: Node) -> str:
             raise QueryError(f'must be member of role "{role.name}"', "42501")
         for schema in schemas or [0]:
             entries = {(e.role, e.schema, e.kind): e for e in database.default_acls}
-            usual = () if schema else defaults(kind, role.id)
+            default_acl = () if schema else defaults(kind, role.id)
             known = entries.get((role.id, schema, kind))
-            before = spelled_out(usual if known is None else known.acl, version)
+            before = spelled_out(default_acl if known is None else known.acl, version)
             rights = letters or all_privileges(ddl, kind, change, role.id)
             acl = as_stored(changed(before, change, rights, role.id, role.id), version)
             entries[role.id, schema, kind] = DefaultPrivileges(role.id, schema, kind, acl)
-            if set(acl) == set(usual):
+            if set(acl) == set(default_acl):
                 del entries[role.id, schema, kind]
             database = replace(database, default_acls=tuple(entries.values()))
     if database is not ddl.catalog.database:

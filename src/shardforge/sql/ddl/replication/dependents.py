@@ -20,12 +20,12 @@ def naming(ddl: Ddl, table: Table) -> Iterator[tuple[Publication, PublishedTable
         yield from ((publication, entry) for entry in publication.tables if entry.table == table.id)
 
 
-def naming_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
+def publications_using_column(ddl: Ddl, table: Table, column: Column) -> list[Publication]:
     """The publications that use a column in a column list or a row filter."""
     return [found for found, entry in naming(ddl, table) if column.id in entry.columns + entry.condition_columns]
 
 
-async def retext_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
+async def rewrite_row_filters(ddl: Ddl, old: Table, new: Table) -> None:
     """Rewrite a table's row filters after its columns changed from `old` to `new`."""
     for found, entry in naming(ddl, new):
         text = entry.condition and expressions.rewritten(ddl, old, new, entry.condition)

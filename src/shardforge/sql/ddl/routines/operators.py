@@ -30,7 +30,7 @@ from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-_OTHERS: Final = {
+_OTHER_HANDLERS: Final = {
     "OBJECT_AGGREGATE": create_aggregate,
     "OBJECT_COLLATION": create_collation,
     "OBJECT_TSCONFIGURATION": create_configuration,
@@ -45,8 +45,8 @@ _ESTIMATORS: Final = {
 
 async def define(ddl: Ddl, node: Node) -> str:
     """Execute CREATE OPERATOR, or dispatch another DefineStmt. Raises: 0A000 for unsupported kinds of objects."""
-    if node["kind"] in _OTHERS:
-        return await _OTHERS[node["kind"]](ddl, node)
+    if node["kind"] in _OTHER_HANDLERS:
+        return await _OTHER_HANDLERS[node["kind"]](ddl, node)
     if node["kind"] != "OBJECT_OPERATOR":
         raise unsupported(f"CREATE {sql_words(node['kind'])}")
     schema_name, name = split_name(ddl, strings(node["defnames"]))
@@ -57,7 +57,7 @@ async def define(ddl: Ddl, node: Node) -> str:
     )
     access = ddl.ctx.access
     if access is not None:
-        ownership.check_place(access, ddl.catalog, schema.id)
+        ownership.check_create_in_schema(access, ddl.catalog, schema.id)
     given: dict[str, Any] = {}
     for item in node["definition"]:
         option = item["DefElem"]
@@ -83,9 +83,9 @@ async def define(ddl: Ddl, node: Node) -> str:
         require_usage(ddl, routine.result_domain or routine.result_type)
     if any(o.schema_id == schema.id and (o.left, o.right) == (left, right) for _, o in _named(ddl, name)):
         raise QueryError(f"operator {name} already exists", "42723")
-    made = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
+    operator = Operator(await ddl.new_oid(), name, schema.id, left, right, ddl.owner)
     with ddl.permitted():  # an operator is stored with its function, which another role may own
-        await ddl.revise(routine, operators=(*routine.operators, made))
+        await ddl.revise(routine, operators=(*routine.operators, operator))
     return "CREATE OPERATOR"
 
 
@@ -111,8 +111,8 @@ def _named(ddl: Ddl, name: str) -> list[tuple[Known, Operator]]:
 
 def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
     schema_name, name = split_name(ddl, names)
-    for place in ddl.search_path if schema_name is None else (schema_name,):
-        schema = ddl.catalog.schema_by_name(place)
+    for entry in ddl.search_path if schema_name is None else (schema_name,):
+        schema = ddl.catalog.schema_by_name(entry)
         for known in ddl.catalog.routines.named(name):
             if schema is not None and known.routine.schema_id == schema.id and known.row.proargtypes == types:
                 return known.routine

@@ -41,8 +41,8 @@ from shardforge.sql.ddl.indexes.create_index import (
     require_keys,
     with_class,
 )
-from shardforge.sql.ddl.indexes.exclusions import operators_again
-from shardforge.sql.ddl.indexes.statistics import retext_statistics
+from shardforge.sql.ddl.indexes.exclusions import reresolve_operators
+from shardforge.sql.ddl.indexes.statistics import rewrite_statistics_expressions
 from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
@@ -77,7 +77,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     """Change the types of columns. The table is rewritten unless all stored values remain valid."""
     columns: dict[int, Retyped] = {}
     for command in commands:
-        found = _retyped(ddl, table, command)
+        found = _plan_type_change(ddl, table, command)
         if found.old.id in columns:
             raise QueryError(f'cannot alter type of column "{found.old.name}" twice', "0A000")
         columns[found.old.id] = found
@@ -89,25 +89,25 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     for column in columns.values():
         new = build.replace_column(new, column.new)
         _check_default(ddl, column.new)
-    written = {i: column for i, column in columns.items() if not column.kept}
-    new = with_text_order(ddl, table, _rebound(ddl, table, new, set(columns), rewrites=bool(written)))
-    if written:  # the rewrite regenerates all keys
-        new = _with_new_keys(ddl, new, set(written))
+    rewritten = {i: column for i, column in columns.items() if not column.kept}
+    new = with_text_order(ddl, table, _rebind_dependents(ddl, table, new, set(columns), rewrites=bool(rewritten)))
+    if rewritten:  # the rewrite regenerates all keys
+        new = _with_new_keys(ddl, new, set(rewritten))
     new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
     _check_foreign_keys(ddl, new, set(columns))
-    if not written:
+    if not rewritten:
         await ddl.lock_exclusively(table)
         new = await ddl.revise(new)
     else:
-        placed = {part.column_id for part in table.indexes[0].columns}
-        is_numbered = new.indexes[0].id != table.indexes[0].id
-        if is_numbered or any(i in placed and is_volatile(column.value) for i, column in written.items()):
+        key_columns = {part.column_id for part in table.indexes[0].columns}
+        gets_row_id = new.indexes[0].id != table.indexes[0].id
+        if gets_row_id or any(i in key_columns and is_volatile(column.value) for i, column in rewritten.items()):
             # An online rewrite recomputes a row's new key to apply concurrent changes. That is impossible if the key is
             # a newly allocated row number or comes from a volatile expression.
             await ddl.lock_exclusively(table)
-        values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
+        values = {i: _evaluator(ddl, table, column) for i, column in rewritten.items()}
         new = await rewrite_columns(ddl, table, new, values)
-    await retext_statistics(ddl, table, new)
+    await rewrite_statistics_expressions(ddl, table, new)
     for column in columns.values():
         # Check again: a dependent definition may have been added before the exclusive lock was taken.
         _check_unused(ddl, table, column.old)
@@ -118,7 +118,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     return new
 
 
-def read_by_using(commands: list[Node]) -> list[Node]:
+def drops_read_by_using(commands: list[Node]) -> list[Node]:
     """The DROP COLUMN commands whose columns a USING in the same statement may read. They run after the type change."""
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     using = [command["def"]["ColumnDef"].get("raw_default") for command in retyped]
@@ -132,7 +132,7 @@ def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
     return CopiedColumn(value) if column.assigned and is_convertible(column.old, column.new) else value
 
 
-def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
+def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
     column = build.existing_column(table, command["name"])
     check_not_in_key(ddl, table, column, "alter")
     node = command["def"]["ColumnDef"]
@@ -238,7 +238,7 @@ def _check_default(ddl: Ddl, column: Column) -> None:
         ) from None
 
 
-def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int], *, rewrites: bool) -> Table:
+def _rebind_dependents(ddl: Ddl, old: Table, new: Table, changed: set[int], *, rewrites: bool) -> Table:
     """Rebind the table's checks and indexes to the new types. Raises the same errors as creating them would."""
     indexes = tuple(
         index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index, rewrites)
@@ -259,7 +259,7 @@ def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index, rewrites: bo
         else expressions.predicate(ddl, new, retyped(ddl, old, new, before.predicate)),
         columns=tuple(_rebound_part(ddl, old, new, before, part, rewrites) for part in before.columns),
     )
-    return replace(index, exclusion=operators_again(ddl, index))
+    return replace(index, exclusion=reresolve_operators(ddl, index))
 
 
 def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexColumn, rewrites: bool) -> IndexColumn:
@@ -281,8 +281,8 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexC
             require_class(method, after.type_oid, sources)
         if after.operator_class:
             after = with_class(after, method, after.operator_class, declared_type, sources)
-    shown = before.collation or collation_below(old, before)
-    if before.collation and shown == (collation_below(new, after) or "default"):
+    old_collation = before.collation or collation_below(old, before)
+    if before.collation and old_collation == (collation_below(new, after) or "default"):
         after = replace(after, collation="")
     return after
 

@@ -22,7 +22,7 @@ from shardforge.sql.ddl.names import (
 from shardforge.sql.ddl.views.rule_texts import with_texts
 
 Relation = Table | View
-_OF_VIEW: Final = "_RETURN"
+_VIEW_RULE_NAME: Final = "_RETURN"
 """The name of the rule under which the catalog shows a view's query."""
 _EVENTS: Final = {"CMD_INSERT": INSERT, "CMD_UPDATE": UPDATE, "CMD_DELETE": DELETE}
 ENABLED: Final = {
@@ -49,7 +49,7 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
         raise unsupported("a rule ON SELECT", hint="Use CREATE VIEW.")
     relation = await ddl.lock_exclusively(_relation(ddl, node["relation"]))
     name, instead = checked_name(node["rulename"]), bool(node.get("instead"))
-    if name == _OF_VIEW:
+    if name == _VIEW_RULE_NAME:
         raise QueryError(f'non-view rule for "{relation.name}" must not be named "{name}"', "42P17")
     old = next((rule for rule in relation.rules if rule.name == name), None)
     if old is not None and not node.get("replace"):

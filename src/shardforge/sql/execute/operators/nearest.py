@@ -32,7 +32,7 @@ _ROWS_ASSUMED: Final = 100_000
 """The assumed row count of a table that has no statistics."""
 
 
-def value_ahead(operand: Function, run: Run) -> Any:
+def try_evaluate(operand: Function, run: Run) -> Any:
     """Evaluate the value that distances are measured from, before reading any row. Returns None on an error.
 
     The sort above evaluates it again, and raises the error only if some row qualifies.
@@ -49,7 +49,7 @@ class NearestRows(Operator):
     def __init__(self, node: NearestScan, radius: Radius) -> None:
         super().__init__(node.columns)
         self._radius = radius
-        self._whole = TableScanOperator(node.scan)
+        self._full_scan = TableScanOperator(node.scan)
         self._top = compiled_top(node.top)
         self._around = compile_expression(node.search.value, {})
         self._leading = [compile_expression(value, {}) for value in node.leading]
@@ -58,7 +58,7 @@ class NearestRows(Operator):
         self._space = self._index.space
 
     def open(self, run: Run) -> Cursor:
-        return _Nearest(self, self._whole, run)
+        return _Nearest(self, self._full_scan, run)
 
     async def candidates(self, run: Run) -> Cursor | None:
         """Open a cursor over stored (key, value) pairs that include the nearest rows.
@@ -67,34 +67,34 @@ class NearestRows(Operator):
         """
         spans = await self._spans_around(run)
         if spans is None:
-            return self._whole.open_pairs(run, ALL_ROWS)
+            return self._full_scan.open_pairs(run, ALL_ROWS)
         run.exec.usage.of(self._index.used).scans += 1
         return Fetched(self._index, Spans(run, spans, False, None), run, True)
 
     async def _spans_around(self, run: Run) -> list[Bounds] | None:
         """Return the spans that contain the nearest rows, or None if they could be anywhere."""
-        wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
-        leading = [value_ahead(value, run) for value in self._leading]
-        if not wanted or around is None or None in leading or self._whole.may_wait:
+        limit, origin = first_rows(self._top, run), try_evaluate(self._around, run)
+        leading = [try_evaluate(value, run) for value in self._leading]
+        if not limit or origin is None or None in leading or self._full_scan.may_wait:
             return None
-        distances = await self._some_distances(leading, around, wanted, run)
-        farthest = heapq.nsmallest(wanted, distances)[-1] if len(distances) >= wanted else math.inf
+        distances = await self._sample_distances(leading, origin, limit, run)
+        farthest = heapq.nsmallest(limit, distances)[-1] if len(distances) >= limit else math.inf
         if math.isinf(farthest):
             return None
-        return united(self._spans_in(leading, self._radius.within(around, farthest).stretches))
+        return united(self._spans_in(leading, self._radius.within(origin, farthest).stretches))
 
     def _spans_in(self, leading: Sequence[Any], stretches: Sequence[Stretch]) -> list[Bounds]:
         space = self._space
         of_column = dict(zip([part.column_id for part in space.index.columns], leading, strict=False))
         return space.spans_in(leading, stretches, [of_column[attnum] for attnum in space.shard_key] or None)
 
-    async def _some_distances(self, leading: Sequence[Any], around: Any, wanted: int, run: Run) -> list[float]:
-        """Return the distances of a sample of rows near `around`, sized so that both steps cost about the same."""
+    async def _sample_distances(self, leading: Sequence[Any], origin: Any, limit: int, run: Run) -> list[float]:
+        """Return the distances of a sample of rows near `origin`, sized so that both steps cost about the same."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
-        count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
+        count = limit + math.isqrt(int(max(rows, _ROWS_ASSUMED) * limit))
         spans = [
             (span, reverse)
-            for stretch, reverse in self._radius.around(around)
+            for stretch, reverse in self._radius.around(origin)
             for span in self._spans_in(leading, (stretch,))
         ]
         row_keys: list[bytes] = []
@@ -105,7 +105,7 @@ class NearestRows(Operator):
                     row_keys += [value for _, value in chunk]
         stored = await run.reader.get_many(row_keys)
         found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
-        distances = [self._distance(row, run) for row in self._whole.rows(found, run)]
+        distances = [self._distance(row, run) for row in self._full_scan.rows(found, run)]
         return [math.inf if distance != distance else distance for distance in distances]
 
 

@@ -117,9 +117,9 @@ def _nearest(
         for one in node.inputs:
             outputs = tuple(tree.ColumnRef(column, 0) for column in one.columns)
             renaming = nodes.Project(columns=node.columns, rows=one.rows, input=one, outputs=outputs)
-            own = _over_input(renaming, distance)
-            assert isinstance(own, tree.Call), "only its columns have changed"
-            inputs.append(_nearest(catalog, one, own, _over_input(renaming, vector), around, top))
+            input_distance = _over_input(renaming, distance)
+            assert isinstance(input_distance, tree.Call), "only its columns have changed"
+            inputs.append(_nearest(catalog, one, input_distance, _over_input(renaming, vector), around, top))
         return replace(node, inputs=tuple(inputs))
     if isinstance(node, nodes.Branch):
         then, otherwise = (
@@ -139,7 +139,7 @@ def _nearest(
     below = None if walk.is_volatile(node) else search.below(node, vector)
     if below is None:
         return exact
-    within = tuple(_bounds(search.conditions, distance, vector, around, node))
+    within = tuple(_distance_limits(search.conditions, distance, vector, around, node))
     cost = min(exact.cost, _SEARCH_COST)
     indexed = replace(exact, input=below, indexed=search.scan, within=within, startup=cost, cost=cost)
     if search.guard is TRUE:
@@ -204,7 +204,7 @@ class _IndexSearch:
         places = KeyColumns(tree.Scan(table=scan.table, alias=scan.alias, columns=columns), self._catalog)
         operator = Operator(self._distance.proc, 0)
         known = [*conditions, tree.NullTest(vector, negated=True)]  # NULL vectors are never indexed
-        fitting = [
+        candidates = [
             (index, guard)
             for index in scan.table.indexes
             if index_layout(index).classes[0].distance(operator) is not None
@@ -213,10 +213,10 @@ class _IndexSearch:
             and is_indexed(places, index.columns[0], vector)
             and (guard := _guard(places, index, known)) is not FALSE
         ]
-        if not fitting:
+        if not candidates:
             return None
         # Prefer an index that needs no guard, and then a partial index, which has fewer rows to skip.
-        index, self.guard = min(fitting, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
+        index, self.guard = min(candidates, key=lambda pair: (pair[1] is not TRUE, pair[0].predicate is None))
         self.conditions += conditions
         self.scan = nodes.VectorScan(
             columns=scan.columns,
@@ -267,7 +267,7 @@ def _guard(places: KeyColumns, index: Index, conditions: Sequence[Expression]) -
     return FALSE if predicate is None else guard_for(places, predicate, conditions)
 
 
-def _bounds(
+def _distance_limits(
     conditions: Sequence[Expression], distance: tree.Call, vector: Expression, around: Expression, node: Node
 ) -> Iterator[Expression]:
     """Yield the upper limits on the distance, such as `1 - (embedding <=> $2) > $3`.
@@ -276,17 +276,17 @@ def _bounds(
     query vector of ORDER BY and that of WHERE as two parameters, so a limit applies only if the two are equal at run
     time.
     """
-    rows = {column for below in nodes.all_below(node) for column in below.columns}
-    measured = pgdata.proc_by_oid(distance.proc)
-    assert measured is not None, "`is_vector_distance` has found it"
+    row_columns = {column for below in nodes.all_below(node) for column in below.columns}
+    distance_proc = pgdata.proc_by_oid(distance.proc)
+    assert distance_proc is not None, "`is_vector_distance` has found it"
     unequal = pgdata.operators_named("<>", pgdata.CORE | {"vector"})
-    differs = next(row.oprcode for row in unequal if (row.oprleft, row.oprright) == measured.proargtypes)
+    differs = next(row.oprcode for row in unequal if (row.oprleft, row.oprright) == distance_proc.proargtypes)
     for condition in conditions:
         for part in walk.nodes(condition):
             if isinstance(part, tree.Call) and part.proc == distance.proc and vector in part.args:
                 other = part.args[1 - part.args.index(vector)]
                 bound = walk.replaced(condition, {id(part): _DISTANCE})
-                if _slope(bound) < 0 and walk.references((bound, other)).isdisjoint(rows):
+                if _slope(bound) < 0 and walk.references((bound, other)).isdisjoint(row_columns):
                     yield tree.BoolOp("or", (bound, tree.Call(differs, (other, around), oids.BOOL, name="<>")))
 
 

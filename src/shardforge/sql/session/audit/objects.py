@@ -55,19 +55,19 @@ def changed_by(command: str, catalog: CatalogSnapshot, old: Descriptor | None, n
     found, kind = new or old, command.rpartition(" ")[2]
     if found is None:
         return []
-    whole = named(catalog, found)
+    object_name = named(catalog, found)
     if isinstance(found, Routine):
         types = [declared_name(one.domain or one.type_oid, None, catalog, ()) for one in inputs(found)]
-        whole = Named(whole.type, f"{whole.name}({','.join(types)})")
+        object_name = Named(object_name.type, f"{object_name.name}({','.join(types)})")
     if kind not in _PARTS or not isinstance(found, Table | View):
-        return [Changed((found.id, ""), _verb(old, new), whole)]
+        return [Changed((found.id, ""), _verb(old, new), object_name)]
     before, after = ({part.name: part for part in getattr(one, _PARTS[kind], ())} for one in (old, new))
     changed = []
     for name in before | after:
         if before.get(name) != after.get(name):
-            on_relation = f"{quote_identifier(name)} on {whole.name}"
-            shown = _qualified(catalog, found.schema_id, name) if kind == "INDEX" else on_relation
-            changed.append(Changed((found.id, name), _verb(before.get(name), after.get(name)), Named(kind, shown)))
+            on_relation = f"{quote_identifier(name)} on {object_name.name}"
+            part_name = _qualified(catalog, found.schema_id, name) if kind == "INDEX" else on_relation
+            changed.append(Changed((found.id, name), _verb(before.get(name), after.get(name)), Named(kind, part_name)))
     return changed
 
 
@@ -80,6 +80,6 @@ def subjects_of(command: str, changed: Sequence[Changed]) -> list[Named]:
 
     For example, DROP TABLE also alters the tables that it references, but they are not logged as dropped.
     """
-    alike = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
+    same_verb = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
     last = {one.identity: one.object for one in changed}  # a materialized view is first created as a table
-    return list(dict.fromkeys(last[one.identity] for one in alike or changed))
+    return list(dict.fromkeys(last[one.identity] for one in same_verb or changed))
