@@ -8,8 +8,8 @@
 3. `renewed` keeps the hold from expiring while the files are written.
 4. `keep_for_next` leaves the holds that the next backup needs.
 
-A cluster that was started from a copy of another's disks has the same id. So a backup with this cluster's id counts as
-its own only if the cluster's holds confirm that.
+Holds are also the cluster's record of its last backup and its last full one. A cluster that was started from a copy of
+another's disks has the same id, so a backup with this id counts as its own only if the holds confirm that.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> t
         held = await patient(lambda: cluster.hold(hold))
         if held.last and (wants_changes or held.keep_seconds) and await _try_hold(cluster, hold, held.last):
             return held, True
-        # The hold failed although changes are retained, so another backup has just finished: retry from its timestamp.
         if not held.keep_seconds:
             return held, False
+        # The hold failed although changes are retained, so another backup has just finished: retry from its timestamp.
 
 
 async def _try_hold(

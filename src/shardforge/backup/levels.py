@@ -5,7 +5,8 @@
     level 0                                                                     | | | |     -> time
 
 An incremental backup builds on a *base*, and the bases form a *chain* back to a full backup. A restore reads the whole
-chain, so `merging` keeps it short.
+chain, so the module `merging` keeps it short. A backup covers the commits in (`after`, `until`], but has every version
+only from `since` on. So `since > after` is a gap in the recovery points.
 
 A *run* is a gapless part of a chain: each backup has every change since the previous one. `FAN_IN` backups of one level
 in a run are merged into one backup of the next level. So the length of a run, and the number of times that a byte is
@@ -44,8 +45,8 @@ class Merge(NamedTuple):
 def next_merge(backups: Sequence[Backup], excluded: Collection[str] = (), cuts: Collection[int] = ()) -> Merge | None:
     """Return the lowest-level merge that is due among the usable backups. `excluded` lists folders to exclude.
 
-    `cuts` are the timestamps from which unfinished full backups have every version. A merged backup that crossed such a
-    timestamp could not use that full backup as its base.
+    A full backup can run concurrently with incremental ones, and then becomes the base of the one that spans it. `cuts`
+    has the `since` of each running full backup. A backup that was merged across a cut could not have that base.
     """
     # Backups of release 0.4.0 have no cluster id, so a merge could mix the recovery points of two clusters.
     runs = _runs([one for one in backups if one.cluster and not one.full and one.folder not in excluded], cuts)

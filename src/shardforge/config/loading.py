@@ -47,7 +47,7 @@ def load(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[tuple[str, str], Any] | None = None,
 ) -> Config:
-    """Load the configuration from all four sources. Raises ConfigError at the first error."""
+    """Load the configuration from the defaults, file, environment and flags. Raises ConfigError at the first error."""
     given: list[tuple[str, str, str, Any]] = []
     if file is not None:
         given += [(str(file), *key, value) for key, value in _read_file(file).items()]

@@ -4,8 +4,8 @@
 caller supplies any future. The table does not handle timeouts (callers use `cancel`), deadlocks (see `deadlock`) or
 durability (the next leader rebuilds its table with a lock reclaim, rule R6).
 
-Invariant: no two holders of a row conflict, and no waiter could be granted without overtaking a conflicting waiter
-ahead of it.
+Invariants: no two holders of a row conflict, unless a new leader has restored one of them with `impose`. No waiter
+could be granted without overtaking a conflicting waiter ahead of it.
 
 As in PostgreSQL, a request that conflicts with no holder is granted ahead of the queue. Otherwise a foreign key check
 would wait for a DELETE that is itself waiting, and more transactions would deadlock. `PASSES_MAX` prevents a stream of

@@ -35,7 +35,7 @@ def with_dated_ctids(statement: tree.BoundStatement) -> tree.BoundStatement:
 
 
 def compares_rows(condition: tree.Expression) -> bool:
-    """Whether a condition is an ordering comparison of two rows' ctids. Such a comparison can raise an error."""
+    """Whether a condition is an ordering comparison of two rows' ctids. It raises 0A000 if their order is unknown."""
     return _lower_operand(condition) is not None and len(walk.references(condition)) > 1
 
 

@@ -43,6 +43,6 @@ def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> 
                 begin, probes = skip_to, 0
             at = skip_to
         if probes >= PROBES_MAX:
-            at, probes = max(at, prefix_end(mark + key[:2])), 0  # skip the 1/256 of tenants with this first hash byte
+            at, probes = max(at, prefix_end(mark + key[:2])), 0  # stop probing tenants with this first hash byte
     if begin < high:
         yield begin, high

@@ -36,7 +36,7 @@ class Series(NamedTuple):
     values: Sequence[Hashable]
     weight: float
     following: Hashable = None
-    """The value after the block: `END` if there is no next row, None if the value is NULL or does not count."""
+    """The value after the block: `END` if there is no next row, None if it is NULL or outside a partial index."""
 
 
 def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:

@@ -1,4 +1,6 @@
-"""Detects SQL/JSON expressions whose result can depend on settings, and which therefore cannot be indexed. PURE.
+"""Detects SQL/JSON expressions whose result can depend on settings. PURE.
+
+Such an expression cannot be used in an index or a generated column.
 
 For example, the JSON text of a timestamptz depends on the session's time zone. So does a JSON path that compares a
 timestamp that has a zone with one that has none. In the names here, a *moment* is any date or time value.

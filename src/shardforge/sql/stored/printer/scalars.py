@@ -71,7 +71,7 @@ def _cast_to(p: Printer, arg: Node, target: int, typmod: int, domain: int) -> Te
         return p.collated(inner, arg) if collatable(target) else inner
     if source.type == oids.UNKNOWN and "A_Const" in arg:
         term = p.literal(arg["A_Const"], coerce_type(p.writer_scope, source, target, typmod, IMPLICIT))
-        if domain % 2:  # an array of a domain parses the literal directly
+        if domain % 2:  # an odd oid is a domain's array type, which parses the literal directly
             return Term(f"{term.core}::{p.reader.type_name(domain)}", Kind.CLOSED, domain=domain)
         return p.cast(term, target, target, typmod, domain) if domain or typmod >= 0 else term
     term = p.term(arg)

@@ -1,8 +1,8 @@
 """A JSON scanner that records the span of each value and reports errors with PostgreSQL's messages.
 
-The `json` type stores its text verbatim, so its operators return slices of it, using the spans from `scan`. The scanner
-is also the slow path that produces the error for input that Python's fast `json` parser rejected. Source: RFC 8259;
-PostgreSQL 15, section 8.14.
+The `json` type stores its text verbatim, so its operators return slices of it. They usually get the spans from the
+faster `outline`, which falls back to `scan`. The scanner also produces the error for input that Python's `json` parser
+rejected. Source: RFC 8259; PostgreSQL 15, section 8.14.
 """
 
 from __future__ import annotations
