@@ -527,13 +527,13 @@ def garbage(
     pairs_max: int = 10_000,
     *,
     until: int = 0,
-    run_preemptible: bool = False,
+    may_yield: bool = False,
 ) -> Garbage:
     """Find the versions that no reader at or after `horizon` can see, examining about `pairs_max` pairs at most.
 
     All of a key's versions at or before the horizon are garbage, except the newest of them if it is not a tombstone.
     The caller deletes the keys and continues from `resume`. The last key's versions are always examined completely.
-    With `run_preemptible`, this may yield.
+    With `may_yield`, this may yield.
     """
     visible = _pack_u64(_TOP - (horizon << 1 | 1))
     keys: list[bytes] = []
@@ -546,7 +546,7 @@ def garbage(
                 return Garbage(keys, key, retained, examined)
             current, found_visible, replaced_at = key, False, 0
         examined += 1
-        if run_preemptible and not examined % LOOKED_AT_ONCE:
+        if may_yield and not examined % LOOKED_AT_ONCE:
             yield_point()
         if not start <= key < end:
             continue

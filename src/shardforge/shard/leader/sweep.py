@@ -85,7 +85,7 @@ class Sweep:
         keys: list[bytes] = []
         while spans and pairs_left > 0:
             start, end = spans.popleft()
-            found = mvcc.garbage(outline, start, end, horizon, pairs_left, until=self._until, run_preemptible=True)
+            found = mvcc.garbage(outline, start, end, horizon, pairs_left, until=self._until, may_yield=True)
             if found.resume is not None:
                 spans.appendleft((found.resume, end))
             keys += found.keys
