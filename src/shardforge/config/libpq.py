@@ -6,10 +6,11 @@ By default libpq sends the cleartext password to any server that requests it. So
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import make_conninfo
 
 from shardforge.config.private_secrets import is_private_secret
 from shardforge.config.values import is_loopback
@@ -26,12 +27,26 @@ def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psyco
 
 def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]:
     """Return the `require_auth` option that `connect` adds, if any."""
-    defaults = {one.keyword.decode(): one.val.decode() for one in psycopg.pq.Conninfo.get_defaults() if one.val}
-    given = defaults | conninfo_to_dict(dsn) | {name: value for name, value in options.items() if value is not None}
+    given = _effective_options(dsn, options)
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)
-    hosts = str(given.get("hostaddr") or given.get("host", "")).split(",")
-    is_local_secret = is_private_secret(str(given.get("password", ""))) and all(map(is_loopback, hosts))
+    hosts = given.get("hostaddr", given.get("host", "")).split(",")
+    is_local_secret = is_private_secret(given.get("password", "")) and all(map(is_loopback, hosts))
     is_safe = given.get("sslmode") in protected or is_local_secret
     if is_safe or "require_auth" in given:
         return {}
     return {"require_auth": "!password" if is_foreign else "!password,!md5"}
+
+
+def _effective_options(dsn: str, options: dict[str, Any]) -> dict[str, str]:
+    """Return the options that libpq combines from the arguments, a service file and the environment.
+
+    libpq reveals them only on a connection. The invalid port makes this one fail before it opens a socket.
+    """
+    keywords = {one.keyword.decode() for one in psycopg.pq.Conninfo.get_defaults()}
+    probe = {name: value for name, value in options.items() if name in keywords}
+    probe |= {"port": "none", "passfile": f"{os.devnull}/none"}
+    connection = psycopg.pq.PGconn.connect_start(make_conninfo(dsn, **probe).encode())
+    try:
+        return {one.keyword.decode(): one.val.decode() for one in connection.info if one.val}
+    finally:
+        connection.finish()

@@ -93,6 +93,23 @@ async def test_a_false_publisher_cannot_ask_for_a_subscriptions_password(request
 
 
 @pytest.mark.parametrize(
+    ("request_", "line", "is_answered"),
+    [
+        (MD5, "require_auth=scram-sha-256", False),
+        (CLEARTEXT, "require_auth=password", True),
+        (CLEARTEXT, "sslmode=disable", False),
+    ],
+)
+async def test_a_service_file_ranks_above_the_environment(request_, line, is_answered, tmp_path, monkeypatch):
+    (tmp_path / "services").write_text(f"[source]\n{line}\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGSSLMODE", "require" if "sslmode" in line else "prefer")
+    with asking(request_) as (port, answers), pytest.raises(DatabaseError):
+        await LibpqUpstreams().connect(f"service=source host=127.0.0.1 port={port} user=u password={PASSWORD}", "test")
+    assert answers[0].startswith(b"p") == is_answered
+
+
+@pytest.mark.parametrize(
     ("dsn", "is_sent"),
     [
         ("host=127.0.0.1,::1", True),
