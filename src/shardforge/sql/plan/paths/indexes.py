@@ -225,7 +225,8 @@ class _IndexPaths:
     def _by_terms(self, searches: Sequence[Search], seeks: int, *, is_wide: bool) -> Path:
         asked = tuple(search.condition for search in searches)
         access = Access(self._index, searches=tuple(searches), asked=asked, spans=seeks)
-        share = self._estimates.share(asked) if is_wide else SEARCH_SHARE
+        has_statistics = is_wide or all(search.operator.comparison for search in searches)
+        share = self._estimates.share(asked) if has_statistics else SEARCH_SHARE
         used = frozenset(map(id, (*asked, *self._narrowing)))
         return Path(access, max(self._rows * share, 1.0), seeks, used, self._guard, is_wide=is_wide)
 

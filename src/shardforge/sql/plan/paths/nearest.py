@@ -46,20 +46,23 @@ def _below(
         return replace(
             node, inputs=tuple(_below(catalog, one, replace(key, column=one.columns[at]), top) for one in node.inputs)
         )
-    if not isinstance(node, nodes.TableScan) or not isinstance(key, tree.Call):
+    scan, rivals = (node.scan, node.rivals) if isinstance(node, nodes.Race) else (node, ())
+    if not isinstance(scan, nodes.TableScan) or not isinstance(key, tree.Call):
         return node
-    table = node.table
-    places = KeyColumns(tree.Scan(table, node.alias, tuple(zip(node.columns, node.attnums, strict=True))), catalog)
+    table = scan.table
+    places = KeyColumns(tree.Scan(table, scan.alias, tuple(zip(scan.columns, scan.attnums, strict=True))), catalog)
     for index in table.indexes[1:]:
         for search, distance in distances_of(places, index, key):
-            if not readable(catalog, table, index) or node.cost < distance.rows_min * costs.ROW:
+            if not readable(catalog, table, index) or scan.cost < distance.rows_min * costs.ROW:
                 continue
-            leading = _leading(places, node, index, search.column)
-            if leading is not None:
+            # A rival that narrows by anything else may find far fewer rows, so the race stays.
+            scans = (scan, *[replace(scan, access=rival.access) for rival in rivals])
+            leading, *others = [_leading(places, one, index, search.column) for one in scans]
+            if leading is not None and None not in others:
                 return nodes.NearestScan(
                     columns=node.columns,
                     rows=node.rows,
-                    scan=node,
+                    scan=scan,
                     index=index,
                     search=search,
                     leading=leading,
