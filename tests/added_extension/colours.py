@@ -84,7 +84,8 @@ def has_channel(colour: Colour, level: int) -> bool:
 
 
 def _key(level: float) -> bytes:
-    return max(int(level), 0).to_bytes(2)
+    """Two adjacent levels share a key, so a key does not decide the result of an operator."""
+    return (max(int(level), 0) // 2).to_bytes(2)
 
 
 class _Levels(Radius):
@@ -92,7 +93,7 @@ class _Levels(Radius):
         return [(Stretch(_key(sum(operand)), b"\xff"), False), (Stretch(b"", _key(sum(operand))), True)]
 
     def within(self, operand: Any, radius: float) -> Region:
-        return Region((Stretch(_key(sum(operand) - radius), _key(sum(operand) + radius + 1)),))
+        return Region((Stretch(_key(sum(operand) - radius), _key(sum(operand) + radius + 2)),))
 
 
 @operator_class("brightness_ops")

@@ -63,6 +63,16 @@ async def test_values_are_parsed_stored_and_constrained(session: Session) -> Non
     assert await run(session, "SELECT sum(n) FROM keyed") == [(6,)]
 
 
+async def test_an_update_that_keeps_the_key_is_checked(session: Session) -> None:
+    await run_script(
+        session,
+        f"""{TABLE}; ALTER TABLE t ADD EXCLUDE USING gist (c WITH &&);
+        INSERT INTO t VALUES (1, 1, '#00000a'), (2, 1, '#00000d')""",
+    )
+    assert await answer(session, "UPDATE t SET c = '#00000b' WHERE id = 1") == "23P01"
+    assert await answer(session, "UPDATE t SET c = '#0a0000' WHERE id = 1") == []
+
+
 @pytest.mark.parametrize("indexes_first", [True, False])
 async def test_workers_load_and_index_it(indexes_first: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(choice, "COPY_BYTES", 1000)

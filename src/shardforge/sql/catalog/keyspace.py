@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from shardforge.encoding import keys
 from shardforge.encoding.colocated_keys import ColocatedKeys
 from shardforge.encoding.keys import KeyColumn, bucket_prefixes, hash_prefix, prefix_end, range_prefix
-from shardforge.encoding.storedtypes import DOTTED_CITEXT, kind_of
+from shardforge.encoding.storedtypes import DOTTED_CITEXT, form_of, kind_of
 from shardforge.encoding.term_keys import TermKeys
 from shardforge.errors import unsupported
 from shardforge.ids import Bounds
@@ -41,6 +41,7 @@ from shardforge.sql.opclasses.base import OperatorClass
 from shardforge.sql.opclasses.queries import Region, Stretch, Term, united
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
+from shardforge.storage.rows.valuecodec import variable
 
 type Values = Sequence[Any]
 
@@ -140,7 +141,7 @@ def guard_of(index: Index) -> Index:
     """A pseudo-index whose keys writers lock to check a deferrable key or an exclusion (`deferrable_keys`)."""
     columns = index.columns
     if index.exclusion:
-        columns = tuple(columns[position] for position in equality_positions(index))
+        columns = tuple(replace(columns[position], repeated=False) for position in equality_positions(index))
     scattered = index.scattered or is_inverted(index)  # a guard has a shard key only if the entries have one
     return replace(index, number=index.constraint_oid, columns=columns, method="btree", scattered=scattered)
 
@@ -235,8 +236,14 @@ class IndexSpace:
 
     def digest(self, column: int, value: Any) -> bytes:
         """The bytes that represent a `repeated` column between the term and the primary key. A value may be None."""
-        terms = () if value is None else sorted(set(self.classes[column].keys(value)))
-        return blake2b(b"".join(map(keys.bytea_payload, terms)), digest_size=_DIGEST_BYTES).digest()
+        operator_class, oid = self.classes[column], self.index.columns[column].type_oid
+        if value is None:
+            parts = []
+        elif operator_class.is_lossless or form_of(oid) is None:
+            parts = sorted(set(operator_class.keys(value)))
+        else:  # an extension's exclusion operator may distinguish values that have the same keys
+            parts = [variable(oid).encode(value)]
+        return blake2b(b"".join(map(keys.bytea_payload, parts)), digest_size=_DIGEST_BYTES).digest()
 
     @cached_property
     def primary_suffix(self) -> keys.KeyEncoder:

@@ -150,16 +150,14 @@ def registered_class(method: str, part: IndexColumn) -> OperatorClass | None:
 
 @lru_cache(maxsize=4096)
 def _layout(method: str, columns: tuple[IndexColumn, ...]) -> IndexLayout:
-    named = [registered_class(method, part) for part in columns]
-    named = [
-        None if one and one.many_keys and part.single_key else one for one, part in zip(named, columns, strict=True)
-    ]
-    inverted = method == "gin" or any(one is not None and one.many_keys for one in named)
-
-    classes = [one or _class_by_type(method, part, inverted=inverted) for one, part in zip(named, columns, strict=True)]
+    pairs = [(part, registered_class(method, part)) for part in columns]
+    pairs = [(part, None if one and one.many_keys and part.single_key else one) for part, one in pairs]
+    repeated = sum([part.repeated for part in columns])
+    inverted = method == "gin" or repeated > 0 or any(one is not None and one.many_keys for _, one in pairs)
+    classes = [one or _class_by_type(method, part, inverted=inverted) for part, one in pairs]
     if inverted:
         classes = [one if one.many_keys or isinstance(one, ScalarTerms) else SingleTerm(one) for one in classes]
-    return IndexLayout(tuple(classes), inverted, sum([part.repeated for part in columns]))
+    return IndexLayout(tuple(classes), inverted, repeated)
 
 
 def _class_by_type(method: str, part: IndexColumn, *, inverted: bool) -> OperatorClass:

@@ -5,7 +5,7 @@ order by distance (`Distance`). It does not know how the keys are laid out in th
 
 There are two layouts. A *sorted* index has one entry per row, which concatenates the keys of all columns. An *inverted*
 index has one entry for each key of each column, and calls these keys *terms*. An index is inverted if it is a GIN
-index, or if one of its classes has `many_keys`.
+index, if one of its classes has `many_keys`, or if it enforces an exclusion constraint with keys that are not lossless.
 
 Invariant: the keys of a value are stored, so they must never change, and must not depend on a library's version.
 """

@@ -42,9 +42,9 @@ def named_class(column: IndexedType) -> OperatorClass | None:
     return None if factory is None else factory(column)
 
 
-def has_key_form(type_oid: int) -> bool:
-    """Whether values of the type can be encoded as keys. For a row type, that shows only when a value is indexed."""
-    return can_be_key(type_oid) or type_oid in EXTENTS or type_oid in RECORD_OIDS
+def has_key_form(type_oid: int, method: str = "gist") -> bool:
+    """Whether the type has keys that suit an access method. For a row type, that shows only when a value is indexed."""
+    return can_be_key(type_oid) or type_oid in RECORD_OIDS or (type_oid in EXTENTS and method != "btree")
 
 
 def can_be_grouped(type_oid: int) -> bool:

@@ -27,7 +27,8 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Database, Table
 from shardforge.sql.catalog.indexes import KEYS_CHANGED, Index
-from shardforge.sql.catalog.keyspace import has_older_entries, has_older_row_keys
+from shardforge.sql.catalog.keyspace import has_older_entries, has_older_row_keys, is_misplaced
+from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.catalog.partitioning import Partitioning
 from shardforge.sql.catalog.sharing.semantics import UNRECORDED, Semantics
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -94,6 +95,13 @@ def is_stale(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
         return True
     missed = missed_changes(catalog, table, index, index.semantics)
     return any(not one.change.is_rare or table.temporary_session for one in missed)
+
+
+def misses_conflicts(table: Table, index: Index) -> bool:
+    """Whether an exclusion constraint has a layout of release 0.6.0, in which a check cannot find every conflict."""
+    if not index.exclusion:
+        return False
+    return is_misplaced(table, index) or (is_inverted(index) and not index.columns[0].repeated)
 
 
 def has_stale_key(catalog: CatalogSnapshot, table: Table) -> bool:

@@ -141,6 +141,23 @@ async def test_a_new_row_waits_for_a_change_that_may_remove_its_conflict(node: N
         assert await insert == []
 
 
+async def test_a_row_whose_terms_were_reordered_does_not_conflict_with_itself(session: Session) -> None:
+    await run_script(
+        session,
+        f"""{EXTENSIONS} CREATE TABLE t (id int, seats int[], EXCLUDE USING gist (seats WITH &&) INITIALLY DEFERRED);
+        BEGIN; INSERT INTO t VALUES (1, '{{1}}'), (2, '{{1,2}}');
+        UPDATE t SET seats = '{{2,1}}' WHERE id = 2; UPDATE t SET seats = '{{1,2}}' WHERE id = 2;
+        DELETE FROM t WHERE id = 1""",
+    )
+    assert await answer(session, "COMMIT") == []
+
+
+async def test_equal_values_without_terms_conflict_under_gin(session: Session) -> None:
+    await run_script(session, "CREATE TABLE t (tags text[], EXCLUDE USING gin (tags WITH =))")
+    assert await answer(session, "INSERT INTO t VALUES ('{}'), ('{a}')") == []
+    assert await answer(session, "INSERT INTO t VALUES ('{}')") == "23P01"
+
+
 @pytest.mark.parametrize("sharding", SHARDINGS)
 async def test_leading_scalars_narrow_a_search(session: Session, sharding: str) -> None:
     await run_script(
@@ -163,16 +180,35 @@ async def test_leading_scalars_narrow_a_search(session: Session, sharding: str) 
         await run(session, "DROP INDEX mixed")
 
 
-async def test_the_nearest_texts_are_sought_among_those_of_the_leading_scalars(session: Session) -> None:
+@pytest.mark.parametrize("other_index", ["", "CREATE INDEX ON t (org);"])
+async def test_the_nearest_texts_are_sought_among_those_of_the_leading_scalars(
+    session: Session, other_index: str
+) -> None:
     await run_script(
         session,
         f"""{EXTENSIONS} CREATE TABLE t (id int PRIMARY KEY, org int, name text);
         INSERT INTO t SELECT n, n % 2, md5((n / 2)::text) FROM generate_series(0, 2999) n;
-        CREATE INDEX ON t USING gist (org, name gist_trgm_ops); ANALYZE t""",
+        CREATE INDEX ON t USING gist (org, name gist_trgm_ops); {other_index} ANALYZE t""",
     )
     [[before]] = await run(session, READ)
     assert await run(session, "SELECT id FROM t WHERE org = 1 ORDER BY name <-> md5('700') LIMIT 1") == [(1401,)]
     assert await run(session, READ) == [(before + 1,)]
+
+
+async def test_a_nearest_scan_returns_no_row_that_a_policy_hides(session: Session) -> None:
+    """The policy is enforced by the shard key, which the scan of the other index must take over."""
+    await run_script(
+        session,
+        f"""{EXTENSIONS} CREATE TABLE t (id int, org int, name text, spot point) WITH (shard_key = 'org');
+        INSERT INTO t SELECT n, nullif(n % 3, 2), md5(n::text), point(n, 0) FROM generate_series(1, 3600) n;
+        CREATE INDEX texts ON t USING gist (org, name gist_trgm_ops); CREATE INDEX spots ON t USING gist (org, spot);
+        ANALYZE t; CREATE ROLE tenant; GRANT SELECT ON t TO tenant; ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON t USING (org = 1); SET ROLE tenant""",
+    )
+    for distance in ("name <-> md5('699')", "spot <-> point(699, 0)"):
+        query = "SELECT id FROM t ORDER BY {}, id LIMIT 2"
+        assert "Order By" in str(await run(session, f"EXPLAIN {query.format(distance)}"))
+        assert await run(session, query.format(distance)) == await run(session, query.format(f"({distance}) + 0"))
 
 
 async def test_combinations_wait_for_the_cluster_version(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:

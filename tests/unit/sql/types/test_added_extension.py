@@ -31,4 +31,4 @@ def test_queries_indexes_large_copies_backups_and_verify_work_with_an_added_exte
         text=True,
         check=False,
     )
-    assert "5 passed" in finished.stdout, finished.stdout + finished.stderr
+    assert "6 passed" in finished.stdout, finished.stdout + finished.stderr

@@ -140,7 +140,7 @@ async def _compare_rows(ddl: Ddl, table: Table, index: Index) -> None:
                 groups.setdefault(key, []).append(values)
         groups = roomy(groups)
     for rows in each(groups.values()):
-        for one, other in comparison.candidates(rows):
+        for one, other in comparison.candidates(rows, context):
             yield_point()
             if comparison.exclude(one, other, context):
                 raise QueryError(

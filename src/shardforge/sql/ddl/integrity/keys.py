@@ -5,16 +5,11 @@ The indexes are not trusted. Keys are computed from the rows and sorted, which b
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import aclosing
-from typing import Any
 
 from msgspec.structs import replace
 
-from shardforge.encoding.keys import key_encoder
-from shardforge.encoding.storedtypes import subtype_of
 from shardforge.scheduler.yielding import each
-from shardforge.sql import pgdata
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace, equality_positions, guard_of
 from shardforge.sql.ddl.backfill.by_rows import Row, index_writer, scan_rows
@@ -23,9 +18,7 @@ from shardforge.sql.ddl.integrity.indexes import describe_keyed_row
 from shardforge.sql.ddl.integrity.sorting import Item, Sorter, items_of, unsharded
 from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
-from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.execute.spilling.sizes import size_of
-from shardforge.sql.types import oids
 
 
 async def check_primary(subject: Subject, index: Index) -> None:
@@ -69,21 +62,20 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
     ddl, table, context = subject.ddl, unsharded(subject.table), subject.ddl.ctx.execution
     writer = index_writer(ddl, table, index)
     comparison = Comparison(writer)
-    sweep = _Sweep(index, comparison, context)
     group_of, positions = IndexSpace(table, guard_of(index)).unique_key, equality_positions(index)
 
     def make(key: bytes, row: Row) -> list[Item]:
         if not writer.entries(row, context) or None in (values := writer.values(row, context)):
             return []
         group = group_of([values[position] for position in positions], ())
-        return [(group + sweep.start(values), group, key, tuple(values))]
+        return [(group + comparison.start(values), group, key, tuple(values))]
 
     with Sorter(ddl) as sorter, context.account() as account:
         await sorter.add(items_of(ddl, subject.table, make))
         current = None
         earlier: list[tuple[bytes, Row, int]] = []
         for _, group, key, values in sorter.ordered():
-            earlier = [one for one in each(earlier) if group == current and sweep.reaches(one[1], values)]
+            earlier = [one for one in each(earlier) if group == current and comparison.reaches(one[1], values, context)]
             current = group
             other = next((one for one in each(earlier) if comparison.exclude(one[1], values, context)), None)
             if other is not None:
@@ -92,41 +84,6 @@ async def check_exclusion(subject: Subject, index: Index) -> None:
                 earlier.append((key, values, size_of(values)))
                 account.release()
                 account.hold_bytes(sum([size for _, _, size in earlier]))
-
-
-class _Sweep:
-    """Orders rows for an exclusion check, so that each row is compared with only a few others (a sweep line).
-
-    Rows are sorted by the lower end of their extent, or else of the first range that is compared with &&. An earlier
-    row that ends before the current one starts cannot conflict with any later row. Without such a column, every row has
-    to be compared with all rows that match it in the constraint's equality columns.
-    """
-
-    def __init__(self, index: Index, comparison: Comparison, context: Any) -> None:
-        self._context, self._extent = context.eval, comparison.extent
-        self._encode_edge = key_encoder([(oids.FLOAT8, False, False)])
-        self._place: int | None = None
-        for position, (part, oid) in enumerate(zip(index.columns, index.exclusion, strict=True)):
-            operator, kind = pgdata.operator_by_oid(oid), part.type_oid
-            assert operator is not None, "exclusions have built-in operators"
-            if subtype_of(kind) and operator.oprname == "&&":
-                self._place = position
-                self._overlaps = comparer_of(operator.oprcode, kind, kind)
-                self._encode_range = key_encoder([(kind, False, False)])
-                break
-
-    def start(self, values: Sequence[Any]) -> bytes:
-        """Encode the lower end of a row's extent as a sort key."""
-        if (extent := self._extent(values)) is not None:
-            return self._encode_edge(extent[:1])
-        return b"" if self._place is None else self._encode_range([values[self._place]])
-
-    def reaches(self, earlier: Row, later: Row) -> bool:
-        """Whether the `earlier` row can conflict with `later` or with any row that sorts after it."""
-        one, other = self._extent(earlier), self._extent(later)
-        if one is not None and other is not None:
-            return not one[1] < other[0]
-        return self._place is None or bool(self._overlaps(self._context, earlier[self._place], later[self._place]))
 
 
 def _pair(subject: Subject, writer: IndexWriter, one: bytes, other: bytes) -> str:

@@ -465,12 +465,8 @@ def _matching_indexes(ddl: Ddl, table: Table, partition: Table, index: Index) ->
 def same_definition(ddl: Ddl, table: Table, index: Index, partition: Table, child_index: Index) -> bool:
     """Whether a partition's index has the same definition as its parent's index, ignoring sort order."""
 
-    def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
-        plain = (
-            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="") for part in columns
-        )
-        stored = (replace(part, grouped=False, sorted_terms=False, single_key=False, repeated=False) for part in plain)
-        return [replace(part, expression=None, key_revision=0) for part in stored]
+    def unordered(columns: tuple[IndexColumn, ...]) -> list[tuple[int, int, str, str]]:
+        return [(part.column_id, part.type_oid, part.operator_class, part.collation) for part in columns]
 
     columns, include = _columns_for(table, partition, index)
     attributes = ("unique", "method", "deferrable", "nulls_not_distinct", "exclusion")

@@ -29,7 +29,6 @@ from shardforge.sql.catalog.sharing.semantics import Semantics, storable_revisio
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.opclasses.registry import can_be_grouped, has_key_form
-from shardforge.sql.opclasses.shapes import EXTENTS
 from shardforge.sql.opclasses.terms import needs_sorted_terms
 from shardforge.sql.stored import staleness
 from shardforge.sql.stored.definitions import collation_below
@@ -140,13 +139,8 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     """Return an index with the fields that describe its entries set as for a fresh build on this node."""
     if not index.name:
         return with_new_row_keys(ddl, table, index)
-    grouped = _grouping_position(ddl, table, index)
-    parts = (with_order(ddl, table, part, index.method) for part in index.columns)
-    columns = tuple(
-        replace(part, grouped=position == grouped, sorted_terms=_wants_sorted_terms(index, part))
-        for position, part in enumerate(parts)
-    )
-    columns = _combined(ddl, replace(index, columns=columns))
+    columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
+    columns = _with_layout(ddl, table, replace(index, columns=columns))
     fresh = with_placement(
         table, replace(index, columns=columns, computed_by=None, semantics=new_semantics(ddl, table, index))
     )
@@ -154,43 +148,36 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     return replace(fresh, computed_by=orders) if orders or has_unchecked_expressions(table, fresh) else fresh
 
 
-def _combined(ddl: Ddl, index: Index) -> tuple[IndexColumn, ...]:
-    """Return an index's columns with `single_key` and `repeated` set. Raises: 55000 if a node of 0.6.0 may run."""
+def _with_layout(ddl: Ddl, table: Table, index: Index) -> tuple[IndexColumn, ...]:
+    """Return an index's columns with the fields that `index_layout` reads. Raises: 55000 if a node of 0.6.0 may run."""
+    is_gin, equal = index.method == "gin", equality_positions(index)
     named = [registered_class(index.method, part) for part in index.columns]
     has_terms = [one is not None and one.many_keys for one in named]
-    equal = equality_positions(index)
-    is_inverted = index.method == "gin" or any(terms and at not in equal for at, terms in enumerate(has_terms))
-    leading = (*has_terms[:-1], True).index(True)
-    repeated = 0 if not is_inverted else len(has_terms) if index.exclusion else leading
-
-    def is_single(at: int, part: IndexColumn) -> bool:
-        if any(has_terms) or is_inverted:
-            return index.method != "gin" and (not has_terms[at] or at in equal)
-        if index.method == "btree" and part.type_oid in EXTENTS:
-            return True
-        return named[at] is None and not has_key_form(part.type_oid)
-
-    single = [is_single(at, part) for at, part in enumerate(index.columns)]
-    if ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
-        if any(single) or (repeated and index.exclusion):
+    if index.exclusion:  # a row's entries must change with its values, which only digests ensure for lossy keys
+        lossy = [at for at, one in enumerate(named) if one is not None and not one.is_lossless]
+        repeated = len(named) if is_gin or any(not has_terms[at] or at not in equal for at in lossy) else 0
+    else:
+        repeated = (*has_terms[:-1], True).index(True) if is_gin or any(has_terms) else 0
+    is_upgraded = ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7
+    may_group = index.method in ("gist", "spgist", "brin")
+    columns = []
+    for at, part in enumerate(index.columns):
+        oid = part.type_oid
+        has_keys = named[at] is not None or has_key_form(oid, index.method)
+        single_key = at in equal if has_terms[at] else not is_gin and (any(has_terms) or not has_keys)
+        if not is_upgraded and (single_key or (repeated and index.exclusion)):
             raise too_early(f'the combination of operator classes in index "{index.name}"', ClusterVersion.V0_7)
-        repeated = 0  # a GIN index works without it
-    return tuple(replace(part, single_key=single[at], repeated=at < repeated) for at, part in enumerate(index.columns))
-
-
-def _grouping_position(ddl: Ddl, table: Table, index: Index) -> int | None:
-    """The position of the first network or range column of a GiST, SP-GiST or BRIN index. Entries are grouped by it."""
-    if index.method not in ("gist", "spgist", "brin"):
-        return None
-    guarded = equality_positions(index)  # an exclusion constraint's guard keys must not depend on the index layout
-    for position, part in enumerate(index.columns):
-        if can_be_grouped(part.type_oid) and position not in guarded and part.column_id not in table.sharding.shard_key:
-            return position
-    return None
-
-
-def _wants_sorted_terms(index: Index, part: IndexColumn) -> bool:
-    return index.method == "gin" and registered_class("gin", part) is None and needs_sorted_terms(part.type_oid)
+        # An exclusion constraint's guard keys must not depend on the index layout.
+        grouped = (
+            may_group and can_be_grouped(oid) and at not in equal and part.column_id not in table.sharding.shard_key
+        )
+        may_group = may_group and not grouped
+        sorted_terms = is_gin and named[at] is None and needs_sorted_terms(oid)
+        is_repeated = is_upgraded and at < repeated  # a GIN index also works without digests
+        columns.append(
+            replace(part, grouped=grouped, sorted_terms=sorted_terms, single_key=single_key, repeated=is_repeated)
+        )
+    return tuple(columns)
 
 
 def with_placement(table: Table, index: Index) -> Index:

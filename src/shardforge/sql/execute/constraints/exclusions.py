@@ -24,6 +24,7 @@ from itertools import combinations, pairwise
 from typing import Any, Final, NamedTuple
 
 from shardforge import limits
+from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.errors import QueryError
 from shardforge.ids import Bounds
@@ -43,6 +44,7 @@ from shardforge.sql.opclasses.ranges import Ranges
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.paths.searches import operator_of
 from shardforge.sql.plan.table_changes import TableChange
+from shardforge.sql.types import oids
 from shardforge.sql.types.ranges import EMPTY_FLAG, LOWER_INC, UPPER_INF
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Range
@@ -57,6 +59,7 @@ COMPARED_MAX: Final = 256
 """An error reports the oldest of at most this many conflicting rows."""
 _ANY_TERM: Final = Term(b"", prefix=True)
 """Matches each row that has a term in the first column."""
+_EDGE_KEY: Final = key_encoder([(oids.FLOAT8, False, False)])
 
 
 class Comparison:
@@ -82,6 +85,11 @@ class Comparison:
         self._classes = entries.space.classes
         self._operators = [operator_of(row.oprcode, 0, oid, (oid,)) for row, oid in zip(operators, types, strict=True)]
         self._strategies = [own.strategy(one) for own, one in zip(self._classes, self._operators, strict=True)]
+        self._range = next(
+            (at for at, row in enumerate(operators) if subtype_of(types[at]) and row.oprname == "&&"), None
+        )
+        """The first column whose ranges are compared with &&."""
+        self._range_key = key_encoder([] if self._range is None else [(types[self._range], False, False)])
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:
         """Whether all operators are true.
@@ -92,15 +100,33 @@ class Comparison:
             return False
         return all(test(ctx.eval, a, b) for test, a, b in zip(self._tests, one, other, strict=True))
 
-    def candidates(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
-        """Return the pairs of a group's rows that must be compared."""
-        if self.extent(rows[0]) is not None:
-            return self._sweep_pairs(rows)
-        if not self.in_order:
-            return combinations(rows, 2)
-        return pairwise(in_order(rows, lambda values: self.key(values[-1])))
+    def candidates(self, rows: Sequence[Values], ctx: Any) -> Iterator[tuple[Values, Values]]:
+        """Yield the pairs of a group's rows that must be compared."""
+        if self.in_order:
+            yield from pairwise(in_order(rows, lambda values: self.key(values[-1])))
+        elif self._extent(rows[0]) is None:
+            yield from combinations(rows, 2)
+        else:
+            earlier: list[Values] = []
+            for values in in_order(rows, self.start):
+                earlier = [other for other in earlier if self.reaches(other, values, ctx)]
+                yield from ((other, values) for other in earlier)
+                earlier.append(values)
 
-    def extent(self, values: Values) -> tuple[float, float] | None:
+    def start(self, values: Values) -> bytes:
+        """Return a row's sort key for a sweep line: the lower end of its extent, or else of its range, if any."""
+        if (extent := self._extent(values)) is not None:
+            return _EDGE_KEY(extent[:1])
+        return b"" if self._range is None else self._range_key([values[self._range]])
+
+    def reaches(self, earlier: Values, later: Values, ctx: Any) -> bool:
+        """Whether a row can conflict with one that has a later `start`, or with any row after that one."""
+        one, other, at = self._extent(earlier), self._extent(later), self._range
+        if one is not None and other is not None:
+            return not one[1] < other[0]
+        return at is None or bool(self._tests[at](ctx.eval, earlier[at], later[at]))
+
+    def _extent(self, values: Values) -> tuple[float, float] | None:
         """Return the interval in which a row can conflict, from the first column whose class provides one."""
         extents = (own.extent(value) for own, value in zip(self._classes, values, strict=True))
         return next((extent for extent in extents if extent is not None), None)
@@ -109,15 +135,6 @@ class Comparison:
         """Return the lookups for the rows that can conflict with a row, in those columns whose classes have one."""
         strategies = ((column, self._strategies[column]) for column in columns if column < len(values))
         return [Lookup(at, self._operators[at], one, (values[at],)) for at, one in strategies if one is not None]
-
-    def _sweep_pairs(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
-        """Sweep from left to right, pairing each row with the earlier ones that extend to it."""
-        found = [(self.extent(values) or (0.0, 0.0), values) for values in each(rows)]
-        before: list[tuple[float, Values]] = []
-        for (left, right), values in in_order(found, lambda item: item[0][0]):
-            before = [(end, other) for end, other in before if not end < left]
-            yield from ((other, values) for _, other in before)
-            before.append((right, values))
 
 
 def _identity(value: Any) -> Any:

@@ -170,7 +170,10 @@ class IndexWriter:
     def old_entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
         """Return the entries that a stored row can have, which are deleted with it."""
         if self.inverted:
-            return [Entry(key, unique=False) for key in self._keys_of_terms(row, ctx)]
+            keys = self._keys_of_terms(row, ctx)
+            if self._is_guarded:  # the first entry represents the row, so it must not depend on the order of the terms
+                keys.sort()
+            return [Entry(key, unique=False) for key in keys]
         entry = self.entry(row, ctx)
         return () if entry is None else (entry,)
 
@@ -193,7 +196,7 @@ class IndexWriter:
         """Return the entries to remove and those to add when a row is updated without changing its key."""
         if self._has_same_inputs(old, new):
             return (), ()
-        if not self.inverted or self._delete_only or (self._is_guarded and self._repeated > 0):
+        if not self.inverted or self._delete_only or self._is_guarded:
             before, after = self.old_entries(old, ctx), self.entries(new, ctx)
             return ((), ()) if before == after else (before, after)
         old_keys, new_keys = self._keys_of_terms(old, ctx), self._keys_of_terms(new, ctx)

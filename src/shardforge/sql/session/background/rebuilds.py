@@ -46,7 +46,7 @@ from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.session.background.upkeep import may_change_catalog, upkeep_session
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.stored.staleness import expressions_of, has_stale_key, missed_changes
+from shardforge.sql.stored.staleness import expressions_of, has_stale_key, missed_changes, misses_conflicts
 from shardforge.versions import NEWEST
 
 POLL_SECONDS: Final = 1.0
@@ -294,10 +294,11 @@ def _work_on(catalog: CatalogSnapshot, oid: TableId) -> Iterator[_Work]:
         run = partial(_step, partial(stale.recompute_columns, known=table))
         yield _Work(f"generated column {listed} of {name}", run, blocks=True)
     for index in indexes[1:]:
-        is_stale = index.has_older_keys or missed_changes(catalog, table, index, index.semantics)
+        has_older_keys = index.has_older_keys or misses_conflicts(table, index)
+        is_stale = has_older_keys or missed_changes(catalog, table, index, index.semantics)
         if is_stale and index.state == "public" and not index.is_twin:
             run = partial(_rebuild, IndexId(table.id, index.id))
-            yield _Work(f'index "{index.name}" of {name}', run, is_of_keys=index.has_older_keys)
+            yield _Work(f'index "{index.name}" of {name}', run, is_of_keys=has_older_keys)
 
 
 async def _step(work: Callable[[Ddl], Awaitable[object]], steps: _Steps) -> None:
