@@ -13,10 +13,11 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.destination import StoredDestination
 from shardforge.backup.local import LocalCluster
 from shardforge.node import Node
+from shardforge.sql import pgdata
 from shardforge.sql.bulk import choice, jobs, texts
 from shardforge.sql.session.session import Session
 from shardforge.versions import OLDEST, VersionGate
-from tests.inprocess import answer, hashed, run, run_script, run_text, running_node, session_of
+from tests.inprocess import answer, hashed, on_disk, run, run_script, run_text, running_node, session_of
 from tests.planting import entries, findings_of, write
 from tests.unit.sql.bulk.test_copy import copied
 from tests.written_files import sizes_of, written_files
@@ -90,6 +91,23 @@ async def test_workers_load_and_index_it(indexes_first: bool, monkeypatch: pytes
             await run_script(session, INDEXES)
             assert any(files)
         await check(node)
+
+
+async def test_a_worker_process_knows_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(choice, "COPY_BYTES", 1000)
+    async with running_node(on_disk(tmp_path)) as node:
+        session = session_of(node)
+        await run_script(session, f"{TABLE}; {INDEXES}")
+        await copied(session, "COPY t FROM STDIN", LINES)
+        await check(node)
+        assert node.instance is not None
+        assert node.instance.workers.counts["copy", "workers"] == 1
+
+
+def test_its_oids_may_lie_between_those_of_other_extensions() -> None:
+    around = (14000, 14100, 14300, 14400, 14600, 16249, 16300)
+    owners = ["citext", "colours", "hstore", "colours", "ltree", "vector", "colours"]
+    assert list(map(pgdata.extension_of, around)) == owners
 
 
 async def test_a_backup_restores_it_and_verify_checks_it(node: Node, session: Session, tmp_path: Path) -> None:

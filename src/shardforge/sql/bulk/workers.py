@@ -37,6 +37,7 @@ from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.heap import trim
 from shardforge.sql.bulk import messages
 from shardforge.sql.bulk.messages import MadeFile, Request
+from shardforge.sql.pgdata.modules import extension_modules
 from shardforge.storage.files import failure
 
 IDLE_SECONDS: Final = 60.0
@@ -53,7 +54,11 @@ _JOBS: Final = {
     messages.DigestRequest: "digesting:Digesting",
 }
 """A job's module is imported on demand, because importing numpy and pyarrow takes longer than a small job."""
-_COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
+_COMMAND: Final = (
+    "import sys; from shardforge.sql.pgdata.modules import register; register(*sys.argv[1:]); "
+    "from shardforge.sql.bulk.workers import serve; serve()"
+)
+"""The arguments are the node's extension modules. They come first, because importing this module reads their rows."""
 _WORKER_ENV: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
     "OPENBLAS_NUM_THREADS": "1",  # its threads, which no job needs, would spin while numpy loads
@@ -165,7 +170,7 @@ class Process:
     def __init__(self) -> None:
         environment = {**os.environ, **_WORKER_ENV, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
         self._process = subprocess.Popen(
-            [sys.executable, "-P", "-c", _COMMAND],
+            [sys.executable, "-P", "-c", _COMMAND, *extension_modules()],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=environment,

@@ -27,7 +27,7 @@ from pkgutil import walk_packages
 from typing import Any
 
 from shardforge.sql.pgdata import ProcRow
-from shardforge.sql.pgdata.modules import EXTENSION_MODULES
+from shardforge.sql.pgdata.modules import extension_modules
 from shardforge.sql.types import registry as types
 
 type Function = Callable[..., Any]
@@ -72,7 +72,7 @@ def load_in_steps() -> Iterator[None]:
     """Import the function modules, yielding after each one. Importing all of them takes about 0.1 s."""
     package = import_module(__package__)
     own = (module.name for module in walk_packages(package.__path__, f"{__package__}."))
-    for name in chain(own, EXTENSION_MODULES):
+    for name in chain(own, extension_modules()):
         import_module(name)
         yield
 

@@ -16,21 +16,20 @@ from shardforge.sql.opclasses.base import FACTORIES, SCALARS, IndexedType, Opera
 from shardforge.sql.opclasses.networks import Networks
 from shardforge.sql.opclasses.ranges import Ranges
 from shardforge.sql.opclasses.shapes import EXTENTS, Shapes
-from shardforge.sql.pgdata.modules import EXTENSION_MODULES
+from shardforge.sql.pgdata.modules import extension_modules
 from shardforge.sql.types import oids
 
 _MODULES: Final = (
     "shardforge.sql.opclasses.terms",
     "shardforge.sql.opclasses.vectors",
     "shardforge.sql.functions.contrib.trigram_class",
-    *EXTENSION_MODULES,
 )
 """The modules that register classes by name. They are imported when an index first needs such a class."""
 
 
 @cache
 def _load() -> None:
-    for module in _MODULES:
+    for module in (*_MODULES, *extension_modules()):
         import_module(module)
 
 

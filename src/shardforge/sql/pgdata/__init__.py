@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from shardforge.scheduler.yielding import each
 from shardforge.sql.pgdata.ctypes import ctype_of
 from shardforge.sql.pgdata.ctypes import without_ctype as without_ctype
-from shardforge.sql.pgdata.modules import EXTENSION_MODULES, rows_of_module
+from shardforge.sql.pgdata.modules import module_of_oids, module_rows
 
 EXTENSION_OIDS: Final = range(14000, 16384)
 LATER_VECTOR_OIDS: Final = range(16100, 16250)
@@ -47,7 +47,7 @@ LESS, LESS_EQUAL, EQUAL, GREATER_EQUAL, GREATER = 1, 2, 3, 4, 5
 
 
 class ExtensionRow(NamedTuple):
-    """An extension that can be created. `first` is the start of its oid range."""
+    """An extension that can be created. `first` is the start of its oid range, or for a module one of its oids."""
 
     first: int
     name: str
@@ -220,7 +220,7 @@ class ForeignKeyRow(NamedTuple):
 
 def _lines(*tables: str) -> list[str]:
     texts = (files(__name__).joinpath(f"{table}.tsv").read_text("utf-8") for table in tables)
-    added = [line for module in EXTENSION_MODULES for table, line in rows_of_module(module) if table in tables]
+    added = [line for _, table, line in module_rows() if table in tables]
     return [line for text in texts for line in text.splitlines()] + added
 
 
@@ -334,7 +334,9 @@ def extension_of(oid: int) -> str:
 def _extension_of(oid: int) -> str:
     if oid in LATER_VECTOR_OIDS:
         return "vector"
-    return max(row for row in extensions().values() if row.first <= oid).name
+    modules = module_of_oids()  # a module's oids need not be contiguous, so they can fill the gaps between the ranges
+    rows = [row for row in extensions().values() if modules.get(row.first) == modules.get(oid)]
+    return max(row for row in rows if oid in modules or row.first <= oid).name
 
 
 def _oids(text: str) -> tuple[int, ...]:

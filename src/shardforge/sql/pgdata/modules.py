@@ -7,30 +7,41 @@ See docs/internals/operator-classes.md.
 
 from __future__ import annotations
 
-import os
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-EXTENSION_MODULES: Final = (*os.environ.get("TEST_SHARDFORGE_EXTENSIONS", "").split(),)
-"""The full names of the modules. A test adds one through the environment, which worker processes inherit."""
+_MODULES: Final[list[str]] = []
+"""The full names of the modules."""
+
+
+def register(*modules: str) -> None:
+    """Add modules to this process. Raises RuntimeError once the list is in use."""
+    if extension_modules.cache_info().currsize:
+        raise RuntimeError("extensions must be registered before the catalog rows are first read")
+    _MODULES.extend(modules)
 
 
 @cache
-def rows_of_module(module: str) -> list[tuple[str, str]]:
-    """The (table, line) of each catalog row of a module. The module itself is not imported."""
-    spec = find_spec(module)
-    assert spec is not None, f"{module} exists"
-    lines = Path(spec.origin or "").with_suffix(".tsv").read_text("utf-8").splitlines()
-    return [(table, line) for table, _, line in (line.partition("\t") for line in lines)]
+def extension_modules() -> tuple[str, ...]:
+    """The full names of all modules. The first call fixes them, because the catalog rows are cached."""
+    return tuple(dict.fromkeys(_MODULES))
 
 
-def module_of_types() -> dict[int, str]:
-    """Map the oid of each type that a module defines, including the array types, to that module."""
-    return {
-        int(line.partition("\t")[0]): module
-        for module in EXTENSION_MODULES
-        for table, line in rows_of_module(module)
-        if table == "extension_type"
-    }
+@cache
+def module_rows() -> list[tuple[str, str, str]]:
+    """The (module, table, line) of each catalog row of the modules. The modules themselves are not imported."""
+    rows = []
+    for module in extension_modules():
+        spec = find_spec(module)
+        assert spec is not None, f"{module} exists"
+        lines = Path(spec.origin or "").with_suffix(".tsv").read_text("utf-8").splitlines()
+        rows += [(module, table, rest) for table, _, rest in (line.partition("\t") for line in lines)]
+    return rows
+
+
+@cache
+def module_of_oids() -> dict[int, str]:
+    """Map the oid of each object that a module defines to that module. A row of pg_amop has no oid."""
+    return {int(line.partition("\t")[0]): module for module, table, line in module_rows() if table != "extension_amop"}

@@ -36,7 +36,7 @@ from shardforge.encoding.storedtypes import (
 )
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.pgdata.modules import module_of_types
+from shardforge.sql.pgdata.modules import module_of_oids
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Coercion, Input, Output, SqlType, TypeSettings
 
@@ -115,7 +115,7 @@ _TYPES: dict[int, SqlType] = {
     )
     for row in pgdata.types() + pgdata.extension_types()
 }
-_MODULE_BY_OID |= {oid: module for oid, module in module_of_types().items() if not _TYPES[oid].element}
+_MODULE_BY_OID |= {oid: module for oid, module in module_of_oids().items() if oid in _TYPES and not _TYPES[oid].element}
 _BUILTIN_BY_NAME = {t.name: t for t in _TYPES.values() if t.oid not in pgdata.EXTENSION_OIDS}
 _EXTENSION_BY_NAME = {t.name: t for t in _TYPES.values() if t.oid in pgdata.EXTENSION_OIDS}
 

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Final
 
 import pytest
+
+from shardforge.sql import pgdata
+from shardforge.sql.pgdata.modules import register
+
+COMMAND: Final = """
+from shardforge.sql.pgdata.modules import register
+register("tests.added_extension.colours")
+import pytest
+pytest.main()
+"""
+
+
+def test_an_extension_cannot_be_registered_after_the_rows_were_read() -> None:
+    assert pgdata.extensions()
+    with pytest.raises(RuntimeError, match="must be registered before"):
+        register("tests.added_extension.colours")
 
 
 @pytest.mark.costly
@@ -17,8 +33,8 @@ def test_queries_indexes_large_copies_backups_and_verify_work_with_an_added_exte
     finished = subprocess.run(
         [
             sys.executable,
-            "-m",
-            "pytest",
+            "-c",
+            COMMAND,
             "-q",
             "--tb=short",
             "-p",
@@ -26,9 +42,8 @@ def test_queries_indexes_large_copies_backups_and_verify_work_with_an_added_exte
             "tests/added_extension/scenes.py",
         ],
         cwd=Path(__file__).parents[4],
-        env={**os.environ, "TEST_SHARDFORGE_EXTENSIONS": "tests.added_extension.colours"},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert "6 passed" in finished.stdout, finished.stdout + finished.stderr
+    assert "8 passed" in finished.stdout, finished.stdout + finished.stderr
