@@ -30,7 +30,7 @@ class Operator(NamedTuple):
     side: int
     """The position of the index column among the arguments, 0 or 1."""
     comparison: int = 0
-    """The btree strategy of `column <operator> operand`, if the operand has the column's key encoding. Otherwise 0."""
+    """The btree strategy of `column <operator> operand`, if their key forms compare in the same way. Otherwise 0."""
 
     @property
     def function(self) -> str:

@@ -211,6 +211,18 @@ async def test_a_nearest_scan_returns_no_row_that_a_policy_hides(session: Sessio
         assert await run(session, query.format(distance)) == await run(session, query.format(f"({distance}) + 0"))
 
 
+async def test_bounds_do_not_search_keys_that_sort_differently_from_their_values(session: Session) -> None:
+    await run_script(
+        session,
+        f"""{EXTENSIONS} CREATE TABLE t (q tsquery, path ltree);
+        INSERT INTO t SELECT ('w' || n || repeat(' & a', n % 3))::tsquery, 'a' FROM generate_series(1, 3000) n""",
+    )
+    query = "SELECT count(*) FROM t WHERE q >= 'a & a' AND q <= 'a & a & a'"
+    expected = await run(session, query)
+    await run(session, "CREATE INDEX ON t USING gist (q, path)")
+    assert await run(session, query) == expected != [(0,)]
+
+
 async def test_combinations_wait_for_the_cluster_version(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     await run_script(session, EXTENSIONS)
     await create_table(session, "t", SHARDINGS[0])

@@ -17,18 +17,19 @@ from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.opclasses.base import Distance, Operator, Strategy
-from shardforge.sql.pgdata import GREATER, LESS
+from shardforge.sql.pgdata import EQUAL, GREATER, LESS
 from shardforge.sql.plan.accesses import CTID, Search
 from shardforge.sql.plan.comparisons import same_key, strategy_of, without_relabel
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.terms import KeyColumns
+from shardforge.sql.plan.paths.terms import KeyColumns, keys_are_ordered
 
 
 def operator_of(proc: int, side: int, key_type: int, types: Sequence[int]) -> Operator:
     """Describe a call with arguments of these types, of which the one at `side` is indexed by keys of `key_type`."""
     strategy = strategy_of(proc)
-    if not strategy or not all(same_key(key_type, oid) for oid in types):
+    is_served = strategy == EQUAL or keys_are_ordered(key_type)
+    if not strategy or not is_served or not all(same_key(key_type, oid) for oid in types):
         return Operator(proc, side)
     return Operator(proc, side, LESS + GREATER - strategy if side else strategy)
 
