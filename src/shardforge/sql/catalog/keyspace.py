@@ -361,17 +361,15 @@ class IndexSpace:
         count = len(self._all) if limited and len(equal) >= index_width else index_width
         return range(count) if self.kind != "colocated" else [*self._non_shard_positions, *range(index_width, count)]
 
-    def term_spans(self, query: Term | Region) -> list[Bounds]:
-        """The spans of the entries of an inverted index that a key query matches."""
-        column = (query.column,)
+    def term_spans(self, query: Term | Region | None) -> list[Bounds]:
+        """The spans of the entries of an inverted index that a key query matches. None selects the first column."""
+        if query is None:
+            return self.spans((0,))
         if isinstance(query, Region):
             limits = [(Limit(one.start, True), Limit(one.end, False)) for one in query.stretches]
-            return united([span for low, high in each(limits) for span in self.spans(column, low, high)])
-        if not query.prefix:
-            starts = [start + query.digests for start, _ in self.spans((query.column, query.text))]
-            return [(start, prefix_end(start)) for start in starts]
-        start = keys.key_encoder(self.columns[:1])(column) + _VALUES_START + query.text.replace(b"\x00", b"\x00\xff")
-        return [(prefix + start, prefix_end(prefix + start)) for prefix in self._prefixes(column, None)]
+            return united([span for low, high in each(limits) for span in self.spans((query.column,), low, high)])
+        starts = [start + query.digests for start, _ in self.spans((query.column, query.text))]
+        return [(start, prefix_end(start)) for start in starts]
 
     def _prefixes(self, equal: Values, shard: Values | None) -> Sequence[bytes]:
         number, index = self._number, self.index.number

@@ -156,7 +156,7 @@ def _layout(method: str, columns: tuple[IndexColumn, ...]) -> IndexLayout:
     inverted = method == "gin" or repeated > 0 or any(one is not None and one.many_keys for _, one in pairs)
     classes = [one or _class_by_type(method, part, inverted=inverted) for part, one in pairs]
     if inverted:
-        classes = [one if one.many_keys or isinstance(one, ScalarTerms) else SingleTerm(one) for one in classes]
+        classes = [one if one.many_keys else SingleTerm(one) for one in classes]
     return IndexLayout(tuple(classes), inverted, repeated)
 
 

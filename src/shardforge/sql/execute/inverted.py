@@ -14,12 +14,12 @@ from typing import Any, Final
 from shardforge import limits
 from shardforge.ids import Bounds
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.searches import Searches, term_query
 from shardforge.sql.opclasses.queries import KeyQuery, Some
 from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.table_forms import space_of
 from shardforge.txn.scan import Scan
 
 FEW: Final = limits.declare(__name__, "FEW", 200, small=2)
@@ -35,8 +35,8 @@ class InvertedReader:
     """Runs the inverted index searches of an access path."""
 
     def __init__(self, table: Table, access: Access, layout: Layout) -> None:
-        self.rows = IndexSpace(table, table.indexes[0])
-        self._space = IndexSpace(table, access.index)
+        self.rows = space_of(table, table.indexes[0])
+        self._space = space_of(table, access.index)
         self._searches = Searches(self._space, access.searches, layout)
         only = access.searches[0] if len(access.searches) == 1 and not access.searches[0].many else None
         strategy = None if only is None else self._space.classes[only.column].strategy(only.operator)
@@ -60,7 +60,7 @@ class InvertedReader:
                 return await self._all(question.parts, run)
             return await self._at_least(question.least, question.parts, run)
         found: Keys = {}
-        scan = self.entries(question, run)
+        scan = self._entries(question, run)
         try:
             while (chunk := await scan.next(BATCH_ROWS)) is not None:
                 run.exec.keys_read += len(chunk)
@@ -96,7 +96,7 @@ class InvertedReader:
 
     async def _intersect_terms(self, terms: Sequence[KeyQuery], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
-        sources = [self.entries(term, run) for term in terms]
+        sources = [self._entries(term, run) for term in terms]
         rows: Keys | None = None
         try:
             unfinished = list(range(len(terms)))
@@ -124,7 +124,7 @@ class InvertedReader:
                 counts[key] = counts.get(key, 0) + 1
         return {key: None for key, number in counts.items() if number >= count}
 
-    def entries(self, term: Any, run: Run) -> Scan:
+    def _entries(self, term: Any, run: Run) -> Scan:
         """Open a scan of one term's entries, whose values are row keys."""
         return run.reader.open_scan(self._space.term_spans(term), reverse=False)
 

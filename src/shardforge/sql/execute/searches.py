@@ -112,16 +112,16 @@ def _digests(space: IndexSpace, equalities: Sequence[Lookup]) -> list[bytes]:
 
 
 def _located(query: KeyQuery, column: int, digests: Sequence[bytes]) -> KeyQuery:
-    """Bind all keys of a query to one column of the index, and each whole term to one of the digests."""
+    """Bind all keys of a query to one column of the index, and each term to one of the digests."""
     if isinstance(query, Some):
         return Some(query.least, tuple(_located(part, column, digests) for part in query.parts))
-    if isinstance(query, Term) and not query.prefix:
+    if isinstance(query, Term):
         return either([query._replace(column=column, digests=one) for one in digests])
     return None if query is None else query._replace(column=column)
 
 
 def _is_narrowed(query: KeyQuery) -> bool:
-    """Whether a query consists of whole terms, so that the digests restrict all entries that it reads."""
+    """Whether a query consists only of terms, so that the digests restrict all entries that it reads."""
     if isinstance(query, Some):
         return all(map(_is_narrowed, query.parts))
-    return isinstance(query, Term) and not query.prefix
+    return isinstance(query, Term)

@@ -49,10 +49,9 @@ class Region(NamedTuple):
 
 
 class Term(NamedTuple):
-    """Matches one key of an inverted index. If `prefix` is set, matches any key that starts with `text`."""
+    """Matches one key of an inverted index."""
 
     text: bytes
-    prefix: bool = False
     column: int = 0
     digests: bytes = b""
     """The digests of the leading columns that the executor has found equalities for (`IndexSpace.digest`)."""

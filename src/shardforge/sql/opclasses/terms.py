@@ -14,7 +14,7 @@ from hashlib import blake2b
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from shardforge.encoding.keys import key_encoder
+from shardforge.encoding.keys import key_encoder, prefix_end
 from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.opclasses.base import IndexedType, Operator, OperatorClass, QueryBuilder, Strategy, operator_class
@@ -246,7 +246,7 @@ def needs_sorted_terms(type_oid: int) -> bool:
 
 
 class ScalarTerms(OperatorClass):
-    """A scalar column of an inverted index, as in btree_gin. Each value has a single term: its key encoding."""
+    """A scalar column of an inverted index, as in btree_gin. Its key is the value's key form, shortened."""
 
     is_lossless = True
 
@@ -260,9 +260,7 @@ class ScalarTerms(OperatorClass):
         return _short(self._encode((value,)), self._kept)
 
     def strategy(self, operator: Operator) -> Strategy | None:
-        if operator.comparison == EQUAL:
-            return Strategy(lambda _context, value: Term(self.key(value)))
-        if not operator.comparison or not self._serves_bounds:
+        if operator.comparison in (0, EQUAL) or not self._serves_bounds:
             return None
         return Strategy(lambda _context, value: self._bound(value, operator.comparison), is_wide=True)
 
@@ -281,12 +279,12 @@ class SingleTerm(OperatorClass):
     def __init__(self, inner: OperatorClass) -> None:
         self._inner, self.is_lossless = inner, inner.is_lossless
 
-    def key(self, value: Any) -> bytes:
-        return self._inner.key(value)
+    def keys(self, value: Any) -> Iterable[bytes]:
+        return (self._inner.key(value),)
 
     def strategy(self, operator: Operator) -> Strategy | None:
         if operator.comparison == EQUAL and self.is_lossless:
-            return Strategy(lambda _context, value: Term(self.key(value)))
+            return Strategy(lambda _context, value: Term(self._inner.key(value)))
         return self._inner.strategy(operator)
 
     def extent(self, value: Any) -> tuple[float, float] | None:
@@ -351,7 +349,8 @@ def _lexemes(vector: Any) -> Iterable[bytes]:
 
 def _asked(tree: Any) -> KeyQuery:
     if isinstance(tree, Word):
-        return Term(tree.lexeme.encode(), tree.prefix)
+        text = tree.lexeme.encode()
+        return Region((Stretch(text, prefix_end(text)),)) if tree.prefix else Term(text)
     if not isinstance(tree, BinaryOperator):
         return None
     return (either if tree.op == "|" else every)((_asked(tree.left), _asked(tree.right)))

@@ -39,7 +39,7 @@ from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
 from shardforge.sql.execute.expressions.calls import comparer_of
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.searches import Lookup, stretches_of, term_query
-from shardforge.sql.opclasses.queries import Term, united
+from shardforge.sql.opclasses.queries import united
 from shardforge.sql.opclasses.ranges import Ranges
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.paths.searches import operator_of
@@ -57,8 +57,6 @@ OTHERS_EACH: Final = 100
 """The single scan of a large group is abandoned if it finds more than this many entries per new row."""
 COMPARED_MAX: Final = 256
 """An error reports the oldest of at most this many conflicting rows."""
-_ANY_TERM: Final = Term(b"", prefix=True)
-"""Matches each row that has a term in the first column."""
 _EDGE_KEY: Final = key_encoder([(oids.FLOAT8, False, False)])
 
 
@@ -319,7 +317,7 @@ class Exclusion(GuardedIndex):
         """Yield the rows that an inverted index finds for a new row's values."""
         entries = self._entries
         query = term_query(entries.space, self._comparison.lookups(new.values, range(len(new.values))), run)
-        row_keys = await reader.row_keys(query or _ANY_TERM, run)
+        row_keys = await reader.row_keys(query, run)
         for some in portions([(b"", key) for key in each(row_keys)], READ_AT_ONCE):
             for other in await self._read(some, run):
                 entry = entries.old_entries(other.row, run)[0].key

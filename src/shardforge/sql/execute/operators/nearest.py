@@ -27,6 +27,7 @@ from shardforge.sql.opclasses.base import Radius
 from shardforge.sql.opclasses.queries import Stretch, united
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
+from shardforge.sql.plan.table_forms import space_of
 
 _ROWS_ASSUMED: Final = 100_000
 """The assumed row count of a table that has no statistics."""
@@ -43,22 +44,33 @@ def try_evaluate(operand: Function, run: Run) -> Any:
         return None
 
 
-class NearestRows(Operator):
-    """Returns a superset of the nearest rows, or all rows if the index cannot narrow the search."""
+class NearestOperator(Operator):
+    """Returns a superset of the nearest rows and their ties, or all rows if the index cannot narrow the search."""
+
+    def __init__(self, node: NearestScan) -> None:
+        super().__init__(node.columns)
+        self.full_scan = TableScanOperator(node.scan)
+        self.distance = compile_expression(node.search.condition, self.layout)
+        self.space = space_of(node.scan.table, node.index)
+        self._top = compiled_top(node.top)
+        self._operands = [compile_expression(value, {}) for value in (node.search.value, *node.leading)]
+
+    def arguments(self, run: Run) -> tuple[int, Any, list[Any]] | None:
+        """Return the number of rows wanted, the origin and the leading values, or None if the index is of no use."""
+        limit, values = first_rows(self._top, run), [try_evaluate(value, run) for value in self._operands]
+        return None if not limit or None in values or self.full_scan.may_wait else (limit, values[0], values[1:])
+
+
+class NearestRows(NearestOperator):
+    """Finds the nearest rows by a `Radius`."""
 
     def __init__(self, node: NearestScan, radius: Radius) -> None:
-        super().__init__(node.columns)
+        super().__init__(node)
         self._radius = radius
-        self._full_scan = TableScanOperator(node.scan)
-        self._top = compiled_top(node.top)
-        self._around = compile_expression(node.search.value, {})
-        self._leading = [compile_expression(value, {}) for value in node.leading]
-        self._distance = compile_expression(node.search.condition, self.layout)
         self._index = AccessReader(node.scan.table, Access(node.index, not_null=True), {})
-        self._space = self._index.space
 
     def open(self, run: Run) -> Cursor:
-        return _Nearest(self, self._full_scan, run)
+        return _Nearest(self, self.full_scan, run)
 
     async def candidates(self, run: Run) -> Cursor | None:
         """Open a cursor over stored (key, value) pairs that include the nearest rows.
@@ -67,16 +79,15 @@ class NearestRows(Operator):
         """
         spans = await self._spans_around(run)
         if spans is None:
-            return self._full_scan.open_pairs(run, ALL_ROWS)
+            return self.full_scan.open_pairs(run, ALL_ROWS)
         run.exec.usage.of(self._index.used).scans += 1
         return Fetched(self._index, Spans(run, spans, False, None), run, True)
 
     async def _spans_around(self, run: Run) -> list[Bounds] | None:
         """Return the spans that contain the nearest rows, or None if they could be anywhere."""
-        limit, origin = first_rows(self._top, run), try_evaluate(self._around, run)
-        leading = [try_evaluate(value, run) for value in self._leading]
-        if not limit or origin is None or None in leading or self._full_scan.may_wait:
+        if (arguments := self.arguments(run)) is None:
             return None
+        limit, origin, leading = arguments
         distances = await self._sample_distances(leading, origin, limit, run)
         farthest = heapq.nsmallest(limit, distances)[-1] if len(distances) >= limit else math.inf
         if math.isinf(farthest):
@@ -84,13 +95,13 @@ class NearestRows(Operator):
         return united(self._spans_in(leading, self._radius.within(origin, farthest).stretches))
 
     def _spans_in(self, leading: Sequence[Any], stretches: Sequence[Stretch]) -> list[Bounds]:
-        space = self._space
+        space = self.space
         of_column = dict(zip([part.column_id for part in space.index.columns], leading, strict=False))
         return space.spans_in(leading, stretches, [of_column[attnum] for attnum in space.shard_key] or None)
 
     async def _sample_distances(self, leading: Sequence[Any], origin: Any, limit: int, run: Run) -> list[float]:
         """Return the distances of a sample of rows near `origin`, sized so that both steps cost about the same."""
-        rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
+        rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self.space.table)
         count = limit + math.isqrt(int(max(rows, _ROWS_ASSUMED) * limit))
         spans = [
             (span, reverse)
@@ -105,7 +116,7 @@ class NearestRows(Operator):
                     row_keys += [value for _, value in chunk]
         stored = await run.reader.get_many(row_keys)
         found = [(key, value) for key, value in zip(row_keys, stored, strict=True) if value is not None]
-        distances = [self._distance(row, run) for row in self._full_scan.rows(found, run)]
+        distances = [self.distance(row, run) for row in self.full_scan.rows(found, run)]
         return [math.inf if distance != distance else distance for distance in distances]
 
 

@@ -16,18 +16,11 @@ from typing import Final
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
-from shardforge.sql.execute.expressions import compile_expression
-from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.operators.nearest import try_evaluate
-from shardforge.sql.execute.operators.scans import TableScanOperator
-from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
+from shardforge.sql.execute.operators.nearest import NearestOperator
 from shardforge.sql.execute.pairs import present
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.opclasses.queries import Term
-from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
-from shardforge.sql.plan.table_forms import space_of
 
 _ROUNDING: Final = 1e-6
 """A tolerance for rounding, because distances have single precision."""
@@ -38,28 +31,19 @@ _Candidates = list[tuple[float, list[bytes]]]
 """Batches of row keys, each with a lower bound on its rows' distances. The nearest batch is last."""
 
 
-class NearestTexts(Operator):
-    """Returns a superset of the nearest rows and their ties, or all rows if the index cannot narrow the search."""
+class NearestTexts(NearestOperator):
+    """Finds the nearest rows by `SharedTerms`."""
 
     def __init__(self, node: NearestScan) -> None:
-        super().__init__(node.columns)
-        self.whole = TableScanOperator(node.scan)
-        self.distance = compile_expression(node.search.condition, self.layout)
-        self.index = node.index.id
-        self._top = compiled_top(node.top)
-        self._around = compile_expression(node.search.value, {})
-        self._place = node.search.column
-        self._leading = [compile_expression(value, {}) for value in node.leading]
-        self._space = space_of(node.scan.table, node.index)
-        self._reader = InvertedReader(node.scan.table, Access(node.index), {})
+        super().__init__(node)
+        self.index, self._place = node.index.id, node.search.column
 
     def open(self, run: Run) -> Cursor:
-        limit, text = first_rows(self._top, run), try_evaluate(self._around, run)
-        leading = [try_evaluate(value, run) for value in self._leading]
-        if not limit or text is None or None in leading or self.whole.may_wait:
-            return self.whole.open(run)
-        digests = b"".join([self._space.digest(column, value) for column, value in enumerate(leading)])
-        terms = sorted(set(self._space.classes[self._place].keys(text)))
+        if (arguments := self.arguments(run)) is None:
+            return self.full_scan.open(run)
+        limit, text, leading = arguments
+        digests = b"".join([self.space.digest(column, value) for column, value in enumerate(leading)])
+        terms = sorted(set(self.space.classes[self._place].keys(text)))
         return _Nearest(self, [Term(term, column=self._place, digests=digests) for term in terms], limit, run)
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
@@ -67,7 +51,7 @@ class NearestTexts(Operator):
         run.exec.usage.of(self.index).scans += 1
         counts: dict[bytes, int] = {}
         for term in terms:
-            with closing(self._reader.entries(term, run)) as entries:
+            with closing(run.reader.open_scan(self.space.term_spans(term), reverse=False)) as entries:
                 while (chunk := await entries.next(BATCH_ROWS)) is not None:
                     account.keep_bytes(sum([len(key) + _COUNT_BYTES for _, key in chunk if key not in counts]))
                     if account.is_full:
@@ -117,14 +101,14 @@ class _Nearest(Staged):
         run.see(len(keys))
         found = await present(keys, run)
         run.exec.usage.of(operator.index).rows_read += len(found)
-        rows = operator.whole.rows(found, run)
+        rows = operator.full_scan.rows(found, run)
         for row in each(rows):
             push = heapq.heappush if len(self._nearest) < self._wanted else heapq.heappushpop
             push(self._nearest, -operator.distance(row, run))
         return rows
 
     async def _rows_sharing_no_term(self, goal: int) -> list[Row]:
-        full_scan = self._operator.whole
+        full_scan = self._operator.full_scan
         if self._others is None:
             self._others = self.hold(full_scan.open_pairs(self._run, ALL_ROWS) or Listed([]))
         found = await self._others.next(goal)
