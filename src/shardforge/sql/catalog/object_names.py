@@ -217,12 +217,6 @@ def object_name(catalog: CatalogSnapshot, found: NamedObject, search_path: Seque
     return quote_qualified(schema.name, found.name)
 
 
-def dictionaries_of(configuration: SearchConfiguration) -> set[int]:
-    """The oids of a configuration's dictionaries, except the built-in ones."""
-    used = {oid for mapping in configuration.mappings for oid in mapping.dictionaries}
-    return used.difference(DICTIONARIES.values())
-
-
 def objects_named(text: str) -> set[int]:
     """The oids of the objects that stored text references. Built-in objects are referenced by name instead."""
     return {int(match[1]) for pattern in (_CONSTANT, _COLLATION) for match in pattern.finditer(text)}

@@ -31,7 +31,6 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DEFAULTS, MAINTAIN, MAINTAIN_SINCE, AccessList, Grant, as_shown, spelled_out
 from shardforge.sql.catalog.kinds import BY_STRUCT, word_of
 from shardforge.sql.catalog.named_objects import (
@@ -42,7 +41,6 @@ from shardforge.sql.catalog.routines import extension_function
 from shardforge.sql.types.values import Array
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.kinds import Descriptor
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 Securable = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
@@ -94,34 +92,6 @@ def grants_of(found: Securable) -> tuple[Grant, ...]:
 
 def _granted_rights(grants: Iterable[Grant], roles: Set[int]) -> set[str]:
     return {letter for grant in grants if not grant.grantee or grant.grantee in roles for letter in grant.rights}
-
-
-def _grants_in(descriptor: Descriptor) -> list[Grant]:
-    """All stored grants of an object, with those of its columns and its default privileges."""
-    if isinstance(descriptor, Role | NamedObject):
-        return []
-    if isinstance(descriptor, Extension):
-        return [grant for acl in descriptor.function_acls.values() for grant in acl]
-    grants = list(descriptor.acl or ())
-    if isinstance(descriptor, Table | View):
-        grants += [grant for acl in descriptor.column_acls.values() for grant in acl]
-    elif isinstance(descriptor, Database):
-        grants += [grant for entry in descriptor.default_acls for grant in entry.acl]
-    return grants
-
-
-def roles_named(descriptor: Descriptor) -> set[int]:
-    """The roles that an object references."""
-    if isinstance(descriptor, Role):
-        return {*descriptor.member_of, *descriptor.admin_of}
-    roles = {descriptor.owner, *(grant.grantee for grant in _grants_in(descriptor))}
-    if isinstance(descriptor, Routine):
-        roles |= {operator.owner for operator in descriptor.operators}
-    elif isinstance(descriptor, Table):
-        roles.update(*(policy.roles for policy in descriptor.policies))
-    elif isinstance(descriptor, Database):
-        roles |= {entry.role for entry in descriptor.default_acls}
-    return roles
 
 
 def rights_of(found: Securable, roles: Set[int]) -> set[str]:

@@ -23,6 +23,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
+    CompositeType,
     Database,
     Role,
     Routine,
@@ -32,25 +33,25 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.expressions.uses import types_below, types_of
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import BY_STRUCT, CLASS, KIND_OF, Change, Descriptor
-from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily, SearchConfiguration
-from shardforge.sql.catalog.object_names import dictionaries_of
+from shardforge.sql.catalog.kinds import BY_STRUCT, CLASS, KIND_OF, Change, Descriptor, StoredRelation
+from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
-from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.object_locks import (
     blocks_index_builds,
     builders_key,
+    holder_of,
+    is_declared_type,
     lock_key,
     may_change,
     new_references,
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
+from shardforge.sql.stored.references import Kind, Mention
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 Node = dict[str, Any]
@@ -338,9 +339,10 @@ class Ddl:
         OutdatedError if it changed one of the objects or dropped one they reference; 42501; 55000 during an upgrade.
         """
         changes = tuple(changes)
-        await self._lock_changed_objects(changes)
+        added = await self._lock_changed_objects(changes)
         changes = tuple(map(self._authorized, changes))
-        await self._protect_types(changes)
+        for user, mention in added:
+            self._check_reference(user, mention, changes)
         changes = await self._with_extension_members(changes)
         self.has_applied = True
         writes: dict[bytes, bytes | None] = {}
@@ -400,9 +402,13 @@ class Ddl:
                 changes += (self.change(changed),)
         return changes
 
-    async def _lock_changed_objects(self, changes: Iterable[Change]) -> None:
-        """Lock these objects against concurrent changes, and the objects that they newly reference against DROP."""
+    async def _lock_changed_objects(self, changes: Iterable[Change]) -> list[tuple[Descriptor, Mention]]:
+        """Lock these objects against concurrent changes, and the objects that they newly reference against DROP.
+
+        Returns the new references, each with the descriptor that contains it.
+        """
         held = self.ctx.lock_owner.held
+        added: list[tuple[Descriptor, Mention]] = []
         for change in changes:
             yield_point()
             read, new = self.current(change, self._read), change.descriptor
@@ -413,51 +419,54 @@ class Ddl:
                 now = self.current(change)
                 if read is not None and now is not read and now != read:
                     raise OutdatedError
-            await self.keep(() if new is None else new_references(known, new))
+            if new is not None:
+                references = new_references(None if known is None else self.current(change), new)
+                await self.keep({one.oid for one in references})
+                added += [(new, one) for one in references]
+        return added
 
-    async def keep(self, named: Iterable[tuple[str, int]]) -> None:
-        """Protect objects, given as (kind, oid), from DROP until the transaction ends. Raises: OutdatedError."""
-        for kind, oid in sorted(named):
-            await self._protect_from_drop(kind, oid)
+    async def keep(self, oids: Iterable[int]) -> None:
+        """Protect objects of any kind from DROP until the transaction ends. Raises: OutdatedError."""
+        for oid in sorted(oids):
+            read = holder_of(self._read, oid)
+            holder = read or holder_of(self.catalog, oid)
+            if holder is None:  # built in, or created by the same change
+                continue
+            change = self.change(holder)
+            if lock_key(change.kind, change.id, self.database_id) in self.ctx.lock_owner.held:
+                read = None  # any difference is this transaction's own work, or was seen when it took the lock
+            elif isinstance(holder, UserType | Extension | NamedObject):
+                await self.lock_type(holder, TableLockMode.ACCESS_SHARE)
+            else:
+                await self.acquire(change, TableLockMode.ACCESS_SHARE, holder.name)
+            now = holder_of(self.catalog, oid)
+            # A changed relation or composite type may have lost a column that we use. Other changes are harmless.
+            if now is None or (isinstance(read, StoredRelation | CompositeType) and now is not read and now != read):
+                raise OutdatedError
 
-    async def _protect_from_drop(self, kind: str, oid: int) -> None:
-        if lock_key(kind, oid, self.database_id) in self.ctx.lock_owner.held:
-            return
-        named = Change(kind, 0 if kind == "role" else self.database_id, oid, None)
-        read = self.current(named, self._read)
-        if read is None and self.current(named) is None:  # created by the same change, or part of an extension
-            return
-        await self.acquire(named, TableLockMode.ACCESS_SHARE, "" if read is None else read.name)
-        now = self.current(named)
-        # Changes to schemas, roles and functions are harmless. A changed relation may have lost a column that we use.
-        if now is None or (kind == "relation" and read is not None and now is not read and now != read):
-            raise OutdatedError
-        if isinstance(read, Routine) and isinstance(now, Routine) and len(now.operators) < len(read.operators):
-            raise OutdatedError  # the definition may call the function through the dropped operator
+    def _check_reference(self, user: Descriptor, mention: Mention, changes: tuple[Change, ...]) -> None:
+        """Check that an object may start to use a type or a collation. Raises: 42704, 42501, 0A000."""
+        oid = mention.oid
+        if oid in ROW_OIDS:
+            row = self.catalog.row_type(oid) if mention.kind is Kind.USE else None
+            is_temporary = isinstance(row, Table | View) and row.temporary_session
+            if row and is_temporary and isinstance(user, Table | UserType) and user.schema_id != row.schema_id:
+                raise unsupported(f'a permanent use of the row type of temporary relation "{row.name}"')
+        elif is_declared_type(mention) or mention.path[-1][1] == "collation":
+            used = holder_of(self.catalog, oid)
+            # CREATE TABLE AS resolves its column types before the statement's catalog snapshot is taken.
+            if used is None and all(change.id != oid for change in changes):
+                raise QueryError(f"type with OID {oid} does not exist", "42704")
+            if self.ctx.access is not None and isinstance(used, UserType):
+                self.ctx.access.require(used, "U")
 
-    async def _protect_types(self, changes: Iterable[Change]) -> None:
-        """Protect the types that the changed objects newly use from DROP until the transaction ends."""
-        for change in changes:
-            new = change.descriptor
-            for oid in sorted(_types_used_by(new) - _types_used_by(self.current(change))):
-                if oid in ROW_OIDS:
-                    await self._protect_row_type(oid, new)
-                    continue
-                used = self.catalog.extensions.owner_of(oid) or self._type_or_object(oid)
-                if used is None:  # dropped while the statement waited for another lock
-                    raise QueryError(f"type with OID {oid} does not exist", "42704")
-                await self.lock_type(used, TableLockMode.ACCESS_SHARE)
-                if self.ctx.access is not None and not isinstance(used, Extension | NamedObject):
-                    self.ctx.access.require(used, "U")
-
-    async def _protect_row_type(self, oid: int, user: Descriptor | None) -> None:
-        """Protect a table or view from ALTER and DROP when another object starts to use its row type."""
-        row = self.catalog.row_type(oid) or self._read.row_type(oid)
-        if not isinstance(row, Table | View):  # created by the same change
-            return
-        if row.temporary_session and isinstance(user, Table | UserType) and user.schema_id != row.schema_id:
-            raise unsupported(f'a permanent use of the row type of temporary relation "{row.name}"')
-        await self._protect_from_drop("relation", row.id)
+    def retry_if_changed(self, locked: Descriptor) -> None:
+        """Retry the statement, if that is possible, when an object changed between its lookup and its lock."""
+        if self.may_repeat:
+            change = self.change(locked)
+            read, now = self.current(change, self._read), self.current(change)
+            if now is not read and now != read:
+                raise OutdatedError
 
     def _type_or_object(self, oid: int) -> UserType | NamedObject | None:
         return self.catalog.type_by_id(oid) or self.catalog.objects.get(oid)
@@ -534,23 +543,6 @@ class Ddl:
         """Return the first name in `wanted` that is neither used in the schema nor in `taken`."""
         used = set(taken)
         return next(n for n in wanted if n not in used and self.catalog.relation_in(schema, n) is None)
-
-
-def _types_used_by(descriptor: Descriptor | None) -> set[int]:
-    """The oids of the user-defined types and text search dictionaries that an object uses."""
-    if isinstance(descriptor, SearchConfiguration):
-        return dictionaries_of(descriptor)
-    if isinstance(descriptor, OperatorClass):
-        return type_below(descriptor.type_oid)
-    if isinstance(descriptor, OperatorFamily):
-        return {oid for member in descriptor.members for oid in type_below(member.left) | type_below(member.right)}
-    if isinstance(descriptor, UserType):
-        return types_below(descriptor)
-    if isinstance(descriptor, Routine):
-        oids = [descriptor.result_type, descriptor.result_domain]
-        oids += [oid for parameter in descriptor.parameters for oid in (parameter.type_oid, parameter.domain)]
-        return set().union(*map(type_below, oids))
-    return types_of(descriptor) if isinstance(descriptor, (Table, View)) else set()
 
 
 def already_exists(descriptor: Descriptor) -> QueryError:

@@ -10,32 +10,16 @@ blocks DROP.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import chain, product
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
-    PUBLIC_SCHEMA,
-    Database,
-    Role,
-    Routine,
-    Schema,
-    Sequence,
-    Table,
-    View,
-)
-from shardforge.sql.catalog.expressions.contexts import all_expressions_of, expressions_of
-from shardforge.sql.catalog.expressions.uses import (
-    functions_of_operators,
-    operators_named,
-    relations_named,
-    routines_named,
-)
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.kinds import Descriptor
-from shardforge.sql.catalog.privileges import roles_named
-from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import CONFLICTS, TableLockMode
+from shardforge.sql.objects.addresses import address_by_oid, locate
+from shardforge.sql.stored.references import Kind, Mention, mentions
+
+_TYPE_FIELDS: Final = frozenset({"type_oid", "domain", "parent", "of_type", "result_type", "result_domain"})
 
 EXCLUSIVE: Final = sum(
     1 << mode
@@ -77,50 +61,31 @@ def lock_key(kind: str, oid: int, database: int) -> int:
     return database << 32 | oid if kind == "schema" and oid < FIRST_USER_OID else oid
 
 
-def new_references(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]:
-    """The objects that `new` depends on and `old` did not, as (kind, oid). System objects are omitted."""
-    found = _referenced_by(new) - (set() if old is None else _referenced_by(old))
-    before = [] if old is None else list(_queries(old))
-    for query in _queries(new):
-        if query not in before:  # a changed query may read other columns of the same relations
-            found |= {("relation", oid) for oid in query.depends_on}
-            found |= {("routine", oid) for oid in query.depends_on_routines} if isinstance(query, View) else set()
-    found = {(kind, oid) for kind, oid in found if oid >= FIRST_USER_OID or oid == PUBLIC_SCHEMA}
-    # DROP OPERATOR locks the operator's function, so include it even if it is built in or was already referenced.
-    return found | {("routine", function) for function, _ in _operators(new) - _operators(old)}
+def new_references(old: Descriptor | None, new: Descriptor) -> list[Mention]:
+    """The references in `new` that `old` does not have. The others need no lock, because DROP already finds them."""
+
+    def identity(mention: Mention) -> tuple[int, int, bool]:
+        return mention.oid, mention.column, is_declared_type(mention)
+
+    known = set() if old is None else set(map(identity, _binding(old)))
+    return list({key: one for one in _binding(new) if (key := identity(one)) not in known}.values())
 
 
-def _operators(descriptor: Descriptor | None) -> set[tuple[int, int]]:
-    """The user-defined operators in an object's expressions, each paired with every function that may implement it."""
-    texts = all_expressions_of(descriptor)
-    return {pair for text in texts for pair in product(functions_of_operators(text), operators_named(text))}
+def _binding(descriptor: Descriptor) -> list[Mention]:
+    """The references of a descriptor, except those to objects that may have been dropped."""
+    return [one for one in mentions(descriptor) if one.dependency or one.kind not in (Kind.MENTIONED, Kind.FORMER)]
 
 
-def _referenced_by(descriptor: Descriptor) -> set[tuple[str, int]]:
-    """The schema and roles that an object references, and the objects that its expressions and triggers use."""
-    defaults = descriptor.default_acls if isinstance(descriptor, Database) else ()
-    found = {("role", oid) for oid in roles_named(descriptor)} | {("schema", entry.schema) for entry in defaults}
-    if not isinstance(descriptor, Role | Database | Schema):
-        found.add(("schema", descriptor.schema_id))
-    if isinstance(descriptor, Table | View):
-        found |= {("routine", trigger.routine) for trigger in descriptor.triggers}
-    elif isinstance(descriptor, Sequence) and descriptor.owned_by is not None:
-        found.add(("relation", descriptor.owned_by[0]))
-    elif isinstance(descriptor, Routine) and descriptor.uses is not None:
-        found |= {("relation", oid) for oid in descriptor.uses.relations}
-        found |= {("routine", oid) for oid in descriptor.uses.others}
-    for text in expressions_of(descriptor):
-        found |= {("relation", oid) for oid in relations_named(text)}
-        found |= {("routine", oid) for oid in routines_named(text)}
-    return found
+def is_declared_type(mention: Mention) -> bool:
+    """Whether a reference gives the type of a column, a domain, a parameter or a result, which requires USAGE."""
+    return mention.kind is Kind.USE and bool(mention.dependency) and mention.path[-1][1] in _TYPE_FIELDS
 
 
-def _queries(descriptor: Descriptor) -> Iterator[View | Rule]:
-    """Yield a relation's rules and its queries: those of a view, a materialized view or a table's policies."""
-    if isinstance(descriptor, Table | View):
-        yield from descriptor.rules
-    if isinstance(descriptor, View):
-        yield descriptor
-    elif isinstance(descriptor, Table):
-        conditions = chain.from_iterable((policy.using, policy.check) for policy in descriptor.policies)
-        yield from (query for query in (descriptor.query, *conditions) if query is not None)
+def holder_of(catalog: CatalogSnapshot, oid: int) -> Descriptor | None:
+    """The descriptor that DROP locks in order to remove the object with this oid. None if there is no such object."""
+    found = catalog.schema_by_id(oid) or catalog.role_by_id(oid) or catalog.extensions.owner_of(oid)
+    if found is not None:
+        return found
+    address = address_by_oid(catalog, oid)
+    located = None if address is None else locate(catalog, address)
+    return None if located is None else located.holder

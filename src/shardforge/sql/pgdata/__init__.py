@@ -334,6 +334,9 @@ def extension_of(oid: int) -> str:
 def _extension_of(oid: int) -> str:
     if oid in LATER_VECTOR_OIDS:
         return "vector"
+    for known in opclasses():  # the classes of all extensions share one range of oids
+        if known.oid == oid:
+            return known.extension
     modules = module_of_oids()  # a module's oids need not be contiguous, so they can fill the gaps between the ranges
     rows = [row for row in extensions().values() if modules.get(row.first) == modules.get(oid)]
     return max(row for row in rows if oid in modules or row.first <= oid).name

@@ -1,7 +1,7 @@
 """Finds the objects that stored expressions use, and the types that descriptors depend on.
 
-DDL uses these sets to lock what a definition uses. They are read from an expression's bindings (the recorded targets of
-its names), or from the oids embedded in the text of a legacy expression.
+The sets are read from an expression's bindings (the recorded targets of its names), or from the oids embedded in the
+text of a legacy expression.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from shardforge.encoding.storedtypes import RECORD_OIDS, ROW_OIDS
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, CompositeType, Domain, Table, UserType, View
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Domain, Table, View
 from shardforge.sql.catalog.expressions.contexts import texts_of
 from shardforge.sql.catalog.expressions.form import PART, unpacked
 from shardforge.sql.catalog.expressions.former import embedded_bindings
@@ -66,18 +66,6 @@ def routines_named(text: str) -> frozenset[int]:
     return _used(text).routines
 
 
-def operators_named(text: str) -> frozenset[int]:
-    """The user-defined operators in an expression."""
-    return _used(text).operators
-
-
-def functions_of_operators(text: str) -> set[int]:
-    """The functions, possibly built in, that an expression's user-defined operators call."""
-    stored = unpacked(text)
-    names = () if stored is None else stored.bindings.names
-    return {name.oid for name in names if name.sort is Sort.FUNCTION and not name.written}
-
-
 def relations_named(text: str) -> frozenset[int]:
     """The relations that an expression references through regclass constants."""
     return _used(text).relations
@@ -109,14 +97,6 @@ def types_of_domain(domain: Domain) -> set[int]:
         | _collation_dependency(domain.collation)
         | set().union(*map(types_named, texts))
     )
-
-
-def types_below(found: UserType) -> set[int]:
-    """The user-defined and extension types that a type is built from."""
-    if isinstance(found, Domain):
-        return types_of_domain(found)
-    columns = found.columns if isinstance(found, CompositeType) else ()
-    return set().union(*(type_below(column.type_oid) | type_below(column.domain) for column in columns))
 
 
 def _collation_dependency(collation: str) -> set[int]:

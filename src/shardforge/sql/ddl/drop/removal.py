@@ -2,20 +2,21 @@
 
 1. Lock the named objects.
 2. Find their dependents (`objects.cascade`), and fail under RESTRICT if there are any.
-3. Lock the dependents, and the surviving objects that lose a column, constraint or other part.
+3. Lock the dependents, and the surviving objects that lose a column, constraint or other part. The previous holders of
+   these locks may have added dependents, so repeat from step 2 until no further lock is needed.
 4. Remove the objects, and schedule their data for deletion after commit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog import codec, kinds
+from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import CompositeType, Database, ForeignKey, Routine, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.indexes import Index
@@ -23,8 +24,7 @@ from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.context import Ddl, OutdatedError
-from shardforge.sql.ddl.extensions.guards import locked_members
+from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.objects.lookup import lock_holder, relocated
 from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.tables.alter_constraints import drop_key
@@ -46,57 +46,43 @@ async def drop_objects(
     The caller has checked ownership. It locks and removes the objects in `kept` itself.
     """
     with ddl.permitted():  # dependents are dropped regardless of their owner
-        for found in _located(ddl, named, kept):
-            await _lock(ddl, found)
+        locked: set[tuple[int, bool]] = set()
+        stored = [found for one in each(named) if one not in kept and (found := locate(ddl.catalog, one))]
+        await _lock_all(ddl, stored, locked)
+        for found in each(stored):
             relocated(ddl, found.address)
-        search = await _search(ddl, named)
-        searched = ddl.catalog
-        if (notice := search.report(cascade=cascade)) is not None:
+        while True:
+            catalog, count = ddl.catalog, len(locked)
+            search = Cascade(catalog, ddl.search_path, named, ddl.ctx.installing)
+            targets = [found for found in search.stored if found.address not in kept]
+            running = catalog.extensions.get(ddl.ctx.installing)
+            if running is not None and any(found.holder is running for found in targets):
+                raise QueryError(f'cannot drop extension "{running.name}" because it is being modified', "55000")
+            notice = search.report(cascade=cascade)
+            await _lock_all(ddl, targets[::-1], locked)
+            if len(locked) == count or ddl.catalog is catalog:
+                break
+        if notice is not None:
             ddl.notice(notice[0], detail=notice[1])
-        targets = [found for found in search.stored if found.address not in kept]
-        locked: set[int] = set()
-        for found in reversed(targets):
-            if found.is_holder or found.holder.id not in locked:
-                locked.add(found.holder.id)
-                await _lock(ddl, found)
-        if ddl.catalog is not searched:  # the locks' previous holders may have added dependents
-            if ddl.may_repeat:
-                raise OutdatedError
-            targets = _located(ddl, search.addresses, kept)
         await _remove(ddl, targets)
     return search.addresses
 
 
-def _located(ddl: Ddl, addresses: Iterable[Address], kept: Collection[Address]) -> list[Located]:
-    """The stored definitions of objects. The members of built-in extensions have none."""
-    return [
-        found for address in each(list(addresses)) if address not in kept and (found := locate(ddl.catalog, address))
-    ]
+async def _lock_all(ddl: Ddl, objects: list[Located], locked: set[tuple[int, bool]]) -> None:
+    """Lock the holders of objects. `locked` has each holder that is already locked, and whether it is being dropped."""
+    dropped = {found.holder.id for found in objects if found.is_holder}
+    for found in objects:
+        if (key := (found.holder.id, found.holder.id in dropped)) not in locked:
+            locked.add(key)
+            await _lock(ddl, found.holder, is_dropped=key[1])
 
 
-async def _search(ddl: Ddl, named: Sequence[Address]) -> Cascade:
-    """Find the dependents. The search is repeated after locking each extension that it reaches, and the members."""
-    locked: set[int] = set()
-    while True:
-        catalog = ddl.catalog
-        search = Cascade(catalog, ddl.search_path, named, ddl.ctx.installing)
-        reached = {one.oid for one in search.addresses if one.catalog == kinds.EXTENSION} - locked
-        for extension in filter(None, map(catalog.extensions.get, sorted(reached))):
-            if extension.id == ddl.ctx.installing:
-                raise QueryError(f'cannot drop extension "{extension.name}" because it is being modified', "55000")
-            await locked_members(ddl, await ddl.lock_type(extension, TableLockMode.ACCESS_EXCLUSIVE))
-        locked |= reached
-        if ddl.catalog is catalog:
-            return search
-
-
-async def _lock(ddl: Ddl, found: Located) -> None:
-    """Lock the holder of an object that is being dropped."""
-    holder = found.holder
-    if not found.is_holder and isinstance(holder, Publication | Database):
+async def _lock(ddl: Ddl, holder: Descriptor, *, is_dropped: bool) -> None:
+    """Lock a descriptor that is being dropped, or that loses a part."""
+    if not is_dropped and isinstance(holder, Publication | Database):
         await lock_holder(ddl, holder, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
         return
-    table = holder if found.is_holder and isinstance(holder, Table) else None
+    table = holder if is_dropped and isinstance(holder, Table) else None
     if table is not None and table.bound is not None and (parent := ddl.catalog.table_by_id(table.bound.parent)):
         await ddl.lock_exclusively(parent)  # first, because a transaction that holds it may lock the partition next
     await lock_holder(ddl, holder, TableLockMode.ACCESS_EXCLUSIVE)

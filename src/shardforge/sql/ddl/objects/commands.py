@@ -168,7 +168,6 @@ async def _move(ddl: Ddl, found: Located, schema_name: str) -> None:
     moved = [found, *_owned_sequences(ddl, part)]
     for one in moved:
         check_available(ddl, one, one.part.name, schema)
-    await ddl.keep([("schema", schema.id)])
     await change_fields(ddl, *moved, schema_id=schema.id)
 
 

@@ -221,13 +221,18 @@ def require_owner(
 
 
 async def lock_holder(ddl: Ddl, holder: Descriptor, mode: TableLockMode) -> None:
-    """Lock a descriptor of any kind, and refresh the catalog. Raises: OutdatedError if it was dropped."""
+    """Lock a descriptor of any kind, and refresh the catalog. Raises: OutdatedError if it was dropped or changed.
+
+    The caller has already checked the object's name and owner, so a change during the wait retries the statement.
+    """
     if isinstance(holder, StoredRelation):
         await ddl.lock(holder, mode)
-    elif isinstance(holder, UserType | Extension | NamedObject):
+        return
+    if isinstance(holder, UserType | Extension | NamedObject):
         await ddl.lock_type(holder, mode)
     else:
         await ddl.hold(holder, mode)
+    ddl.retry_if_changed(holder)
 
 
 def relocated(ddl: Ddl, address: Address) -> Located:

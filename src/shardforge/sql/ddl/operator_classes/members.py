@@ -10,12 +10,10 @@ from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.routines import operator_row
 from shardforge.sql.catalog.snapshot import PG_CATALOG
-from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import split_name, strings
 from shardforge.sql.ddl.types import type_name
@@ -121,13 +119,9 @@ async def _operator(ddl: Ddl, method: str, item: Node, class_type: int) -> Famil
         order = object_named(ddl.catalog, OperatorFamily, ["btree", *strings(item["order_family"])], ddl.search_path)
         if not METHODS[method].has_distances:
             raise QueryError(f'access method "{method}" does not support ordering operators', "42P17")
-        if order.id >= FIRST_USER_OID:
-            await ddl.lock_type(order, TableLockMode.ACCESS_SHARE)
         sort_family = order.id
     elif row.oprresult != oids.BOOL:
         raise QueryError("index search operators must return boolean", "42P17")
-    await ddl.keep([("routine", row.oprcode)])  # DROP OPERATOR locks the function
-    row = _operator_named(ddl, strings(item["name"]["objname"]), left, right)  # it may have just been dropped
     return FamilyMember(await ddl.new_oid(), "operator", number, left, right, row.oid, sort_family)
 
 
@@ -141,7 +135,6 @@ async def _function(ddl: Ddl, method: str, item: Node, class_type: int) -> Famil
     if not types and not class_type:
         raise QueryError("associated data types must be specified for index support function", "42P17")
     left, right = types or (class_type, class_type)
-    await ddl.keep([("routine", row.oid)])
     return FamilyMember(await ddl.new_oid(), "function", number, left, right, row.oid)
 
 

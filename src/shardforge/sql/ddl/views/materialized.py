@@ -56,9 +56,7 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     query, bound = stored_query(ddl, node["query"])
     if uses_temporary(ddl, query):
         raise QueryError("materialized views must not use temporary tables or views", "0A000")
-    await ddl.keep(
-        [*[("relation", oid) for oid in query.depends_on], *[("routine", oid) for oid in query.depends_on_routines]]
-    )
+    await ddl.keep((*query.depends_on, *query.depends_on_routines))
     table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists")))
     if table is None:
         return None
