@@ -15,10 +15,10 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.descriptors import ForeignKey, Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.objects.addresses import Address, Located, creation_order
-from shardforge.sql.objects.graph import Edge, Graph
+from shardforge.sql.objects.addresses import Address, Located, address_of, creation_order
+from shardforge.sql.objects.graph import Edge, Graph, unique_indexes
 from shardforge.sql.objects.identities import describe
 from shardforge.sql.stored.references import (
     AUTO,
@@ -64,12 +64,16 @@ class Cascade:
         self._reached: dict[Address, dict[Address, _Target]] = {}
         """The objects reached so far. A relation and its columns share one entry."""
         self._targets: list[_Target] = []
-        self._required: list[Edge] = []
+        self._deferred: list[Edge] = []
+        """The REQUIRED and REPLACEABLE edges, whose effect depends on what else is dropped."""
         for address in named:
             self._search(address, _NAMED, None)
         for target in self._targets:  # a view cannot lose a single column
             if target.address != target.address.whole and self._has_query(target.address.whole):
                 self._search(target.address.whole, NORMAL, target.cause)
+        for edge in self._deferred:
+            if edge.type == REPLACEABLE and not self._keeps_an_index(edge.dependent):
+                self._search(edge.dependent, NORMAL, edge.referenced)
         self._check()
 
     @property
@@ -85,6 +89,14 @@ class Cascade:
     def _has_query(self, address: Address) -> bool:
         relation = self._catalog.relations_by_id.get(address.oid)
         return isinstance(relation, View) or (isinstance(relation, Table) and relation.query is not None)
+
+    def _keeps_an_index(self, address: Address) -> bool:
+        """Whether one of the unique indexes that can support a foreign key survives."""
+        key = self._catalog.parts.constraints[address.oid][1]
+        assert isinstance(key, ForeignKey), "only foreign keys have replaceable edges"
+        target = self._catalog.table_by_id(key.target)
+        indexes = [] if target is None else unique_indexes(target, key.target_columns)
+        return any(address_of(index) not in self._reached for index in indexes)
 
     def _search(self, address: Address, how: str, cause: Address | None) -> None:
         """Run `_visit` with an explicit stack, because a chain of dependents may exceed the recursion limit."""
@@ -130,9 +142,9 @@ class Cascade:
         group[address] = target
         incoming = self._graph.dependents(address)
         for edge in sorted(incoming, key=lambda one: creation_order(one.dependent), reverse=True):
-            if edge.type == REQUIRED:
-                self._required.append(edge)
-            elif edge.type != REPLACEABLE:
+            if edge.type in (REQUIRED, REPLACEABLE):
+                self._deferred.append(edge)
+            else:
                 yield edge.dependent, edge.type, address
         self._targets.append(target)
 
@@ -149,8 +161,9 @@ class Cascade:
         for target in self._targets:
             if target.partition_of is not None and target.reached_by.isdisjoint((PARTITION, PARTITION_TABLE)):
                 raise self._required_by(target.address, target.partition_of)
-        for edge in self._required:
-            if not self._is_reached(edge.dependent, ""):  # PostgreSQL keeps such a table, so its rows must not be lost
+        for edge in self._deferred:
+            # PostgreSQL keeps such a table, so its rows must not be lost.
+            if edge.type == REQUIRED and not self._is_reached(edge.dependent, ""):
                 hint = "The function assigns rows to partitions. Drop the table first."
                 raise self._required_by(edge.referenced, edge.dependent, hint)
 

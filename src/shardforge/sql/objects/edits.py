@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
 
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, declared_kind
 from shardforge.sql.objects.addresses import Located
 
@@ -36,18 +39,21 @@ def _is_same(one: Any, other: Any) -> bool:
     return bool(one.id == other.id) if isinstance(one, Column) else one is other
 
 
-def without_part(found: Located) -> Descriptor:
-    """The holder without a part that no stored row depends on."""
-    address, holder, part = found
-    if address.catalog == kinds.ATTRDEF:
-        return with_fields(found, default=None)
-    if address.column:  # a NOT NULL constraint is removed with its column
-        return holder
-    holder, field = (
-        with_comment(found, None) if address.catalog == kinds.CONSTRAINT else holder,
-        declared_kind(part).field,
-    )
-    return replace(holder, **{field: tuple(one for one in getattr(holder, field) if one is not part)})
+def without_parts(holder: Descriptor, parts: Iterable[Located]) -> Descriptor:
+    """The holder without some parts. Of a constraint with an index, this removes only the comment."""
+    removed: defaultdict[str, set[int]] = defaultdict(set)
+    for address, _, part in parts:
+        if address.catalog == kinds.ATTRDEF:
+            holder = with_fields(Located(address, holder, part), default=None)
+            continue
+        if address.catalog == kinds.CONSTRAINT:
+            holder = with_comment(Located(address, holder, part), None)
+        if not address.column and not isinstance(part, Index):  # a NOT NULL constraint is removed with its column
+            removed[declared_kind(part).field].add(address.oid)
+    for field, oids in removed.items():
+        numbered = enumerate(getattr(holder, field), 1)  # the oid of default privileges is their position
+        holder = replace(holder, **{field: tuple(one for at, one in numbered if getattr(one, "oid", at) not in oids)})
+    return holder
 
 
 def _comment_entry(found: Located) -> tuple[str, Any] | None:

@@ -173,3 +173,15 @@ async def test_detach_does_not_wait_for_a_reader_of_another_partition():
         await run_each(reader, "BEGIN", "TABLE north")
         await run_each(changing, "SET lock_timeout = 1", "ALTER TABLE shop DETACH PARTITION south")
         assert await run(reader, "SELECT id FROM shop ORDER BY id") == [(1,)]
+
+
+async def test_a_check_becomes_local_when_its_last_parent_drops_the_column(session):
+    """PostgreSQL still counts the parent, so the CHECK can be neither dropped nor dumped."""
+    for name in ("mother", "father"):
+        await run(session, f"CREATE TABLE {name} (a int CONSTRAINT positive CHECK (a > 0))")
+    await run(session, "CREATE TABLE child (a int) INHERITS (mother, father)")
+    descent = "SELECT coninhcount, conislocal FROM pg_constraint WHERE conrelid = 'child'::regclass"
+    await run(session, "ALTER TABLE mother DROP a")
+    assert await run(session, descent) == [(1, False)]
+    await run(session, "ALTER TABLE father DROP a")
+    assert await run(session, descent) == [(0, True)]

@@ -9,14 +9,15 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog import codec
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.catalog import codec, kinds
 from shardforge.sql.catalog.descriptors import CompositeType, Database, ForeignKey, Routine, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.indexes import Index
@@ -34,7 +35,7 @@ from shardforge.sql.ddl.tables.inheritance import with_inheritance
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.objects.addresses import Address, Located, locate
 from shardforge.sql.objects.cascade import Cascade
-from shardforge.sql.objects.edits import next_version, without_part
+from shardforge.sql.objects.edits import comment_of, next_version, without_parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
@@ -100,7 +101,11 @@ async def _remove(ddl: Ddl, targets: list[Located]) -> None:
     indexes: dict[int, int] = {found.part.id: found.holder.id for found in parts if isinstance(found.part, Index)}
     columns = [found for found in parts if found.address != found.address.whole]
     attributes = [found for found in columns if isinstance(found.holder, CompositeType)]
-    simple = [found for found in parts if found.address == found.address.whole and not isinstance(found.part, Index)]
+    simple = [
+        found
+        for found in parts
+        if found.address == found.address.whole and (not isinstance(found.part, Index) or _has_own_comment(found))
+    ]
     for found in columns:
         if isinstance(found.holder, Table) and found.part.id in found.holder.sharding.shard_key:
             raise unsupported(f'dropping shard_key column "{found.part.name}"')
@@ -122,6 +127,11 @@ async def _remove(ddl: Ddl, targets: list[Located]) -> None:
         await ddl.remove(*(one for one in gone.values() if one.id in late))
 
 
+def _has_own_comment(found: Located) -> bool:
+    """Whether a constraint has a comment. It is stored apart from the constraint's index."""
+    return found.address.catalog == kinds.CONSTRAINT and comment_of(found) is not None
+
+
 async def _remove_indexes(ddl: Ddl, tables: dict[int, int]) -> None:
     """Remove indexes, given with their tables. Primary keys come last, because the rewrite rebuilds the others."""
     for is_primary in (False, True):
@@ -137,12 +147,17 @@ async def _apply(ddl: Ddl, gone: Sequence[Descriptor], parts: list[Located]) -> 
     tables = [one for one in gone if isinstance(one, Table)]
     keys = [key for table in tables for key in table.foreign_keys]
     keys += [found.part for found in parts if isinstance(found.part, ForeignKey)]
-    for target in filter(None, map(ddl.catalog.table_by_id, dict.fromkeys(key.target for key in keys))):
+    surviving = {key.target for key in keys} - {table.id for table in tables}
+    for target in filter(None, map(ddl.catalog.table_by_id, sorted(surviving))):
         await ddl.lock(target, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # exclude concurrent DDL
-    changed: dict[int, Any] = {}
+    by_holder: defaultdict[int, list[Located]] = defaultdict(list)
     for found in parts:
-        holder: Any = changed.get(found.holder.id) or ddl.current(ddl.change(found.holder))
-        changed[found.holder.id] = without_part(found._replace(holder=holder))
+        by_holder[found.holder.id].append(found)
+    changed: dict[int, Any] = {}
+    for oid, own in by_holder.items():
+        yield_point()
+        holder: Any = ddl.current(ddl.change(own[0].holder))
+        changed[oid] = without_parts(holder, own)
     _unlink(ddl, changed, tables, keys)
     for relation in gone:
         await _forget_storage(ddl, relation)

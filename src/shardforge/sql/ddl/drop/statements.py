@@ -28,21 +28,20 @@ async def drop(ddl: Ddl, node: Node) -> str:
     syntax, cascade = node["removeType"], node.get("behavior") == "DROP_CASCADE"
     if BY_SYNTAX[syntax].struct is None:
         return drop_absent(ddl, node, syntax)
-    if syntax == "OBJECT_INDEX":
-        # Drop one index at a time, because a foreign key may rely on any of several, and needs at least one.
-        for index in dropped_indexes(ddl, node):
-            await refuse_in_use(ddl, await ddl.lock_exclusively(index.table), "DROP INDEX")
-            if locate(ddl.catalog, address_of(index)) is None:
-                raise QueryError(f'index "{index.name}" does not exist', "42704")
-            await drop_objects(ddl, [address_of(index)], cascade=cascade)
-    else:
-        await drop_objects(ddl, _named_objects(ddl, node), cascade=cascade)
+    named = _named_objects(ddl, node)
+    for index in _indexes_among(ddl, named):
+        await refuse_in_use(ddl, await ddl.lock_exclusively(index.table), "DROP INDEX")
+    await drop_objects(ddl, named, cascade=cascade)
     return f"DROP {sql_words(syntax)}"
 
 
 def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
     """Resolve the indexes that DROP INDEX names, without locking any table. Raises: 42704, 42809, 42501."""
-    found = (ddl.catalog.relation_by_id(address.oid) for address in _named_objects(ddl, node))
+    return _indexes_among(ddl, _named_objects(ddl, node))
+
+
+def _indexes_among(ddl: Ddl, addresses: list[Address]) -> list[IndexRelation]:
+    found = (ddl.catalog.relation_by_id(address.oid) for address in addresses if address.catalog == kinds.CLASS)
     return [index for index in found if isinstance(index, IndexRelation)]
 
 

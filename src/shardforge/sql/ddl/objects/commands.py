@@ -163,8 +163,8 @@ async def _move(ddl: Ddl, found: Located, schema_name: str) -> None:
         return
     if schema.id == PG_TOAST:
         raise QueryError("cannot move objects into or out of TOAST schema", "0A000")
-    if schema.name in SYSTEM_SCHEMAS and not isinstance(part, Operator):
-        raise unsupported(f"moving an object into schema {schema.name}")
+    if schema.name in SYSTEM_SCHEMAS and not isinstance(part, StoredRelation | Operator):
+        raise unsupported(f"moving this kind of object into schema {schema.name}")
     moved = [found, *_owned_sequences(ddl, part)]
     for one in moved:
         check_available(ddl, one, one.part.name, schema)

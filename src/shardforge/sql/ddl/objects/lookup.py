@@ -204,9 +204,7 @@ def require_owner(
     ):
         owned: Any = holder if isinstance(part, Index) else part
         schema = ddl.catalog.schema_by_id(owned.schema_id)
-        if owned.owner in access.roles or (
-            dropping and schema is not None and (access.owns(schema) or schema.temporary_session)
-        ):
+        if owned.owner in access.roles or (dropping and schema is not None and access.owns(schema)):
             return
         name = part.name if target is None or isinstance(part, Index) else ".".join(name_parts(target))
         kind = BY_SYNTAX[syntax] if syntax else BY_STRUCT[type(part)]

@@ -92,14 +92,10 @@ def check_new_owner(access: Access, owner: int, schema_id: int) -> None:
         check_create_in_schema(owner_access, access.catalog, schema_id)
 
 
-def _owner_of_schema(access: Access, found: Descriptor) -> bool:
-    schema = access.catalog.schema_by_id(found.schema_id) if isinstance(found, InSchema) else None
-    return schema is not None and (access.owns(schema) or bool(schema.temporary_session))
-
-
 def check_dropped(access: Access, old: Descriptor) -> None:
     """Raises: 42501 unless the role may drop an object."""
-    if not _owner_of_schema(access, old):
+    schema = access.catalog.schema_by_id(old.schema_id) if isinstance(old, InSchema) else None
+    if schema is None or not access.owns(schema):
         require_owner(access, old)
 
 

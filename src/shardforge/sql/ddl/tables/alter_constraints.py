@@ -179,14 +179,20 @@ async def drop_key(ddl: Ddl, table: Table, index: Index) -> Table:
 
 def without_check(table: Table, check: Check) -> Table:
     """Return the table without the given CHECK."""
-    return replace(table, checks=tuple(c for c in table.checks if c.oid != check.oid))
+    return replace(without_comment(table, check.name), checks=tuple(c for c in table.checks if c.oid != check.oid))
+
+
+def without_comment(table: Table, name: str) -> Table:
+    """Remove a constraint's comment, which the next constraint of that name would otherwise inherit."""
+    comments = {known: text for known, text in table.constraint_comments.items() if known != name}
+    return replace(table, constraint_comments=comments)
 
 
 async def remove_foreign_key(ddl: Ddl, table: Table, oid: int) -> Table:
     """Remove a foreign key, and update the referenced table's `referenced_by`."""
     gone = next(key for key in table.foreign_keys if key.oid == oid)
     kept = tuple(key for key in table.foreign_keys if key.oid != oid)
-    table = await ddl.revise(table, foreign_keys=kept)
+    table = await ddl.revise(without_comment(table, gone.name), foreign_keys=kept)
     await forget_reference(ddl, gone.target, table)
     return ddl.existing_table(table.id)
 

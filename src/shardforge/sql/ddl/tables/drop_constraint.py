@@ -9,7 +9,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.kinds import CONSTRAINT
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.removal import drop_objects
-from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
+from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check, without_comment
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.objects.addresses import Address, address_of
 
@@ -22,8 +22,8 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
         if index.constraint and index.name == name:
             address = Address(CONSTRAINT, index.constraint_oid)
             await drop_objects(ddl, [address], cascade=cascade, kept=(address, address_of(index)))
-            current = ddl.existing_table(table.id)
-            return await drop_key(ddl, current, index)
+            table = await drop_key(ddl, ddl.existing_table(table.id), index)
+            return await ddl.revise(without_comment(table, name)) if name in table.constraint_comments else table
     for check in table.checks:
         if check.name == name:
             table = without_check(table, check)

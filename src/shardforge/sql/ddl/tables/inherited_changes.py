@@ -67,7 +67,10 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
-        await _pass_lost_checks(ddl, before, only=only)  # first, so that a dropped CHECK cannot reject new values
+        names = {command["name"] for command in commands if command["subtype"] == "AT_DropConstraint"}
+        await _pass_lost_checks(ddl, before, names, only=only)  # first: a dropped CHECK must not reject new values
+        if any(command["subtype"] == "AT_DropColumn" for command in commands):
+            await _release_checks(ddl, before)
         retyped = [command for command in same if command["subtype"] == "AT_AlterColumnType"]
         early = retyped if drops_read_by_using(commands) else []  # before descendants drop the columns that USING reads
         await _alter_descendants(ddl, found, node, [] if only else early, alter)
@@ -213,15 +216,29 @@ def _checks_not_in(table: Table, other: Table) -> list[Check]:
     return [check for check in table.checks if check.oid not in known and not check.no_inherit]
 
 
-async def _pass_lost_checks(ddl: Ddl, before: Table, *, only: bool) -> None:
-    """Propagate to the children the CHECKs that their parent has dropped since `before`."""
+async def _pass_lost_checks(ddl: Ddl, before: Table, names: set[str], *, only: bool) -> None:
+    """Propagate to the children the CHECKs with these names that their parent has dropped since `before`."""
     table = ddl.existing_table(before.id)
-    gone = _checks_not_in(before, table)
+    gone = [check for check in _checks_not_in(before, table) if check.name in names]
     for known in children_of(ddl.catalog, table) if gone else ():
         start = child = await ddl.lock_exclusively(known)
         for check in gone:
             child = await _drop_inherited_check(ddl, child, check, only=only)
-        await _pass_lost_checks(ddl, start, only=False)
+        await _pass_lost_checks(ddl, start, names, only=False)
+
+
+async def _release_checks(ddl: Ddl, before: Table) -> None:
+    """Recount the parents of the CHECKs in descendants that keep their own copy of a dropped column.
+
+    A CHECK without parents becomes local. PostgreSQL keeps counting the parent, so that pg_dump omits the CHECK.
+    """
+    for child, _ in descendants(ddl.catalog, ddl.existing_table(before.id)):
+        parents = list(filter(None, map(ddl.catalog.table_by_id, (child.inheritance or Inheritance()).parents)))
+        for check in child.checks:
+            count = sum(own.name == check.name and not own.no_inherit for one in parents for own in one.checks)
+            if count < (descent := check_descent(child, check)).parents:
+                locked = await ddl.lock_exclusively(child)
+                await ddl.revise(with_check_descent(locked, check, Descent(count, descent.local or not count)))
 
 
 async def _propagate_added_checks(ddl: Ddl, before: Table) -> None:

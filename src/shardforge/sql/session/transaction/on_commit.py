@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import empty_at_commit, execute_ddl
@@ -122,3 +123,8 @@ class _LastDdl(SessionDdl):
     def transaction(self) -> Transaction:
         """The transaction that is about to commit, which has been detached from the session."""
         return self._ending
+
+    @property
+    def access(self) -> Access | None:
+        """No restrictions, because the current role need not own the tables that ON COMMIT affects."""
+        return None
