@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
+from shardforge.scheduler.shared_map import Members, SharedMap, move_member
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.routines import Known
 
@@ -33,9 +33,10 @@ class Referrers:
 
     def of(self, keys: Iterable[object]) -> list[Any]:
         """The objects that reference any of the keys, oldest first."""
-        return [
-            _descriptor(self.objects[oid]) for oid in sorted({oid for key in keys for oid in members(self._users, key)})
-        ]
+        oids: set[int] = set()
+        for key in keys:
+            oids.update(self._users.get(key, ()))
+        return [_descriptor(self.objects[oid]) for oid in sorted(oids)] if oids else []
 
 
 def _descriptor(found: Any) -> Any:

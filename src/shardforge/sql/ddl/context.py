@@ -506,12 +506,17 @@ class Ddl:
 
     async def mark_dropped(self, table: Table, indexes: tuple[int, ...] = ()) -> None:
         """Schedule a table's data, or only that of the given indexes, for deletion after commit."""
+        await self.mark_all_dropped([codec.Dropped(table, indexes)])
+
+    async def mark_all_dropped(self, data: Iterable[codec.Dropped]) -> None:
+        """As `mark_dropped`, with one lock request for any number of tables."""
         self.has_applied = True
         # Each drop gets its own cleanup marker, because several indexes of one table may be dropped in succession.
-        key = codec.dropped_key(await self.new_oid())
-        dropped = codec.Dropped(table, indexes)
-        await self.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        self.transaction.put(key, codec.encode_dropped(dropped, self.store.coordinator.cluster_version))
+        markers = {codec.dropped_key(await self.new_oid()): dropped for dropped in data}
+        await self.transaction.lock(sorted(markers), LockStrength.UPDATE, WaitPolicy.BLOCK)
+        for key, dropped in markers.items():
+            yield_point()
+            self.transaction.put(key, codec.encode_dropped(dropped, self.store.coordinator.cluster_version))
 
     # ---- names -----------------------------------------------------------------------------------
 

@@ -100,28 +100,29 @@ class Cascade:
 
     def _search(self, address: Address, how: str, cause: Address | None) -> None:
         """Run `_visit` with an explicit stack, because a chain of dependents may exceed the recursion limit."""
-        stack = [self._visit(address, how, cause)]
+        stack = [iter([(address, how, cause)])]
         while stack:
-            yield_point()
             step = next(stack[-1], None)
             if step is None:
                 stack.pop()
-            else:
+            elif not self._is_reached(step[0], step[1]):
+                yield_point()
                 stack.append(self._visit(*step))
 
     def _is_reached(self, address: Address, how: str) -> bool:
         """Whether an object, or the relation of a column, was reached before. If so, record the additional edge."""
-        group = self._reached.get(address.whole, {})
+        whole = address.whole
+        group = self._reached.get(whole)
+        if group is None:
+            return False
         if address in group:
             group[address].reached_by.add(how)
-        return address in group or address.whole in group
+        return address in group or whole in group
 
     def _visit(
         self, address: Address, how: str, cause: Address | None
     ) -> Iterator[tuple[Address, str, Address | None]]:
         """Add an object after its dependents. Yields the arguments of the nested visits."""
-        if self._is_reached(address, how):
-            return
         edges = self._graph.requirements(address)
         partition_of = next((edge.referenced for edge in edges if edge.type == PARTITION), None)
         owners = [edge.referenced for edge in edges if edge.type == MEMBER and edge.referenced.oid != self._installing]

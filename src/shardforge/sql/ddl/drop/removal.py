@@ -159,8 +159,7 @@ async def _apply(ddl: Ddl, gone: Sequence[Descriptor], parts: list[Located]) -> 
         holder: Any = ddl.current(ddl.change(own[0].holder))
         changed[oid] = without_parts(holder, own)
     _unlink(ddl, changed, tables, keys)
-    for relation in gone:
-        await _forget_storage(ddl, relation)
+    await _forget_storage(ddl, gone)
     changes = [
         *(ddl.change(one, gone=True) for one in gone),
         *(ddl.change(next_version(one)) for one in changed.values()),
@@ -191,13 +190,16 @@ def _unlink(ddl: Ddl, changed: dict[int, Any], tables: list[Table], keys: list[F
                 changed[oid] = replace(target, referenced_by=still)
 
 
-async def _forget_storage(ddl: Ddl, found: Descriptor) -> None:
-    """Arrange for a relation's rows and sequence position to be deleted when the transaction commits."""
-    if isinstance(found, Table):
-        found = ddl.existing_table(found.id)  # a change to one of its column types may have rewritten it
-        await refuse_in_use(ddl, found, "DROP TABLE")
-        await ddl.mark_dropped(found)
-    if isinstance(found, Table | SequenceDescriptor):
-        key = codec.sequence_key(found.storage_id)
-        await ddl.transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        ddl.transaction.delete(key)
+async def _forget_storage(ddl: Ddl, gone: Sequence[Descriptor]) -> None:
+    """Arrange for the rows and sequence positions of relations to be deleted when the transaction commits."""
+    # Read the tables again, because a change to one of their column types may have rewritten them.
+    tables = [ddl.existing_table(one.id) for one in each(gone) if isinstance(one, Table)]
+    for table in each(tables):
+        await refuse_in_use(ddl, table, "DROP TABLE")
+    stored: list[Table | SequenceDescriptor] = [*tables, *(one for one in gone if isinstance(one, SequenceDescriptor))]
+    if tables:
+        await ddl.mark_all_dropped(codec.Dropped(table, ()) for table in tables)
+    if keys := sorted({codec.sequence_key(one.storage_id) for one in each(stored)}):
+        await ddl.transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        for key in each(keys):
+            ddl.transaction.delete(key)
