@@ -130,6 +130,8 @@ class ObjectKind(NamedTuple):
     """The letter of the kind's access lists, as in pg_default_acl. Empty if it has none."""
     duplicate: str = "42710"
     """The SQLSTATE for a name that is already in use."""
+    in_extensions: bool = True
+    """Whether an extension may have such an object as a member."""
 
 
 _MATERIALIZED_VIEW: Final = ObjectKind("materialized view", "OBJECT_MATVIEW", CLASS, Table, privileges="r")
@@ -148,20 +150,30 @@ KINDS: Final = (
     ObjectKind("type", "OBJECT_DOMAIN", TYPE, Domain, b"o", keywords="DOMAIN", privileges="T"),
     ObjectKind("function", "OBJECT_FUNCTION", PROC, Routine, b"f", "routine", privileges="f", duplicate="42723"),
     ObjectKind("schema", "OBJECT_SCHEMA", NAMESPACE, Schema, b"n", privileges="n", duplicate="42P06"),
-    ObjectKind("database", "OBJECT_DATABASE", DATABASE, Database, b"d", privileges="d", duplicate="42P04"),
-    ObjectKind("role", "OBJECT_ROLE", AUTHID, Role, b"r"),
-    ObjectKind("extension", "OBJECT_EXTENSION", EXTENSION, Extension, b"x"),
+    ObjectKind(
+        "database", "OBJECT_DATABASE", DATABASE, Database, b"d", privileges="d", duplicate="42P04", in_extensions=False
+    ),
+    ObjectKind("role", "OBJECT_ROLE", AUTHID, Role, b"r", in_extensions=False),
+    ObjectKind("extension", "OBJECT_EXTENSION", EXTENSION, Extension, b"x", in_extensions=False),
     ObjectKind("collation", "OBJECT_COLLATION", COLLATION, Collation, b"l"),
     ObjectKind("text search configuration", "OBJECT_TSCONFIGURATION", 3602, SearchConfiguration, b"w"),
     ObjectKind("text search dictionary", "OBJECT_TSDICTIONARY", SEARCH_DICTIONARY, SearchDictionary, b"y"),
-    ObjectKind("statistics object", "OBJECT_STATISTIC_EXT", 3381, ExtendedStatistics, b"k", keywords="STATISTICS"),
+    ObjectKind(
+        "statistics object",
+        "OBJECT_STATISTIC_EXT",
+        3381,
+        ExtendedStatistics,
+        b"k",
+        keywords="STATISTICS",
+        in_extensions=False,
+    ),
     ObjectKind("operator family", "OBJECT_OPFAMILY", OPFAMILY, OperatorFamily, b"m"),
     ObjectKind("operator class", "OBJECT_OPCLASS", OPCLASS, OperatorClass, b"a"),
-    ObjectKind("publication", "OBJECT_PUBLICATION", 6104, Publication, b"p"),
-    ObjectKind("subscription", "OBJECT_SUBSCRIPTION", 6100, Subscription, b"u"),
+    ObjectKind("publication", "OBJECT_PUBLICATION", 6104, Publication, b"p", in_extensions=False),
+    ObjectKind("subscription", "OBJECT_SUBSCRIPTION", 6100, Subscription, b"u", in_extensions=False),
     # Parts of other objects.
     ObjectKind("column", "OBJECT_COLUMN", CLASS, Column, field="columns"),
-    ObjectKind("index", "OBJECT_INDEX", CLASS, Index, field="indexes"),
+    ObjectKind("index", "OBJECT_INDEX", CLASS, Index, field="indexes", in_extensions=False),
     ObjectKind("constraint", "OBJECT_TABCONSTRAINT", CONSTRAINT, ForeignKey, field="foreign_keys"),
     ObjectKind("constraint", "OBJECT_DOMCONSTRAINT", CONSTRAINT, Check, field="checks"),
     ObjectKind("trigger", "OBJECT_TRIGGER", TRIGGER, Trigger, field="triggers"),
@@ -190,7 +202,7 @@ KINDS: Final = (
     ObjectKind("language", "OBJECT_LANGUAGE", LANGUAGE),
     ObjectKind("parameter ACL", "OBJECT_PARAMETER_ACL", 6243, keywords="PARAMETER"),
     ObjectKind("server", "OBJECT_FOREIGN_SERVER", 1417),
-    ObjectKind("tablespace", "OBJECT_TABLESPACE", TABLESPACE),
+    ObjectKind("tablespace", "OBJECT_TABLESPACE", TABLESPACE, in_extensions=False),
     ObjectKind("text search parser", "OBJECT_TSPARSER", SEARCH_PARSER),
     ObjectKind("text search template", "OBJECT_TSTEMPLATE", SEARCH_TEMPLATE),
     ObjectKind("transform", "OBJECT_TRANSFORM", 3576),

@@ -9,21 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter
+from typing import TypeGuard
 
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Domain, Routine, Schema, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension, InitialPrivileges
 from shardforge.sql.catalog.grants import Grant
-from shardforge.sql.catalog.kinds import Descriptor
-from shardforge.sql.catalog.named_objects import Collation, OfMethod, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.kinds import Descriptor, declared_kind
+from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
 
 _Granted = Table | View | Sequence | UserType | Routine | Schema
-Described = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod
+Described = _Granted | NamedObject
 """The kinds of members that have their own descriptor. Operators and casts are stored in that of their function."""
 Member = Described | Operator | Cast
+
+
+def can_be_member(found: object) -> TypeGuard[Member]:
+    """Whether an object is of a kind that extensions may contain."""
+    return isinstance(found, Member) and declared_kind(found).in_extensions
 
 
 def oid_of(member: Member) -> int:
@@ -33,10 +39,8 @@ def oid_of(member: Member) -> int:
 
 def objects_in(descriptor: Descriptor | None) -> dict[int, Member]:
     """The objects in a descriptor that can be members, by their oids."""
-    if not isinstance(descriptor, Described):
-        return {}
     if not isinstance(descriptor, Routine):
-        return {descriptor.id: descriptor}
+        return {oid_of(descriptor): descriptor} if can_be_member(descriptor) else {}
     found: list[Member] = [descriptor, *descriptor.operators, *descriptor.casts]
     return {oid_of(one): one for one in found if oid_of(one) >= FIRST_USER_OID}
 
@@ -53,7 +57,7 @@ def objects_by_oid(catalog: CatalogSnapshot, oids: Iterable[int]) -> dict[int, M
         or parts.get(oid)
         for oid in oids
     }
-    return {oid: one for oid, one in found.items() if isinstance(one, Member)}
+    return {oid: one for oid, one in found.items() if can_be_member(one)}
 
 
 def members_of(catalog: CatalogSnapshot, extension: Extension) -> list[Member]:

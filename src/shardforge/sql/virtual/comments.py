@@ -4,42 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
+from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
-    Domain,
-    Schema,
-    Table,
-    UserType,
-    View,
-)
-from shardforge.sql.catalog.kinds import (
-    AUTHID,
-    CAST,
-    CLASS,
-    CONSTRAINT,
-    DATABASE,
-    EXTENSION,
-    LARGE_OBJECT,
-    NAMESPACE,
-    OPERATOR,
-    POLICY,
-    PROC,
-    REWRITE,
-    TRIGGER,
-    TYPE,
-    declared_kind,
-)
-from shardforge.sql.catalog.named_objects import (
-    NamedObject,
-)
+from shardforge.sql.catalog.descriptors import Domain, Table, View
+from shardforge.sql.catalog.kinds import CLASS, CONSTRAINT, KINDS, LARGE_OBJECT, Descriptor
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import PG_TOAST
+from shardforge.sql.objects.addresses import address_of
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
-from shardforge.sql.stored.rules import ruled
 from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.row_cache import Divided
+
+_COMMENTED_PARTS: Final = [kind.field for kind in KINDS if kind.field and hasattr(kind.struct, "comment")]
+"""The fields of descriptors whose items store their own comment."""
 
 
 def _comment_row(objoid: int, classoid: int, text: str | None, sub: int = 0) -> Iterator[Record]:
@@ -60,78 +38,46 @@ def pg_description(ctx: VirtualContext) -> Iterator[Record]:
         yield from _comment_row(objoid, classoid, text)
 
 
-@cached_rows_of("pg_description", by_relation=True)
-def relation_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments on relations and on their columns, indexes, constraints, policies, rules and triggers."""
-    for relation in ctx.snapshot.relations():
-        yield from _comment_row(relation.id, CLASS, relation.comment)
-        if isinstance(relation, (Table, View)):
-            for column_id, text in relation.column_comments.items():
-                if relation.schema_id == PG_TOAST:
-                    yield from _comment_row(column_id, LARGE_OBJECT, text)
-                else:
-                    yield from _comment_row(relation.id, CLASS, text, column_id)
-        if isinstance(relation, Table):
-            for index in relation.indexes:
-                yield from _comment_row(index.id, CLASS, index.comment)
-            oids = {i.name: i.constraint_oid for i in relation.indexes if i.constraint}
-            oids |= {c.name: c.oid for c in relation.checks}
-            oids |= {k.name: k.oid for k in relation.foreign_keys}
-            oids |= {one.name: oid for oid, one in listed_not_nulls(ctx.snapshot, relation).items()}
-            for name, oid in oids.items():
-                yield from _comment_row(oid, CONSTRAINT, relation.constraint_comments.get(name))
-            for policy in relation.policies:
-                yield from _comment_row(policy.oid, POLICY, policy.comment)
-    for _, rule in ruled(ctx.snapshot):
-        yield from _comment_row(rule.oid, REWRITE, rule.comment)
-    for owner in ctx.snapshot.triggered():
-        for trigger in owner.triggers:
-            yield from _comment_row(trigger.oid, TRIGGER, trigger.comment)
-
-
-@cached_rows_of_each("pg_description", Divided.BY_ROUTINE)
-def routine_comments(ctx: VirtualContext, known: Known) -> Iterator[Record]:
-    """The comments of a routine, and of the operators and casts that call it."""
-    if known.routine.id >= FIRST_USER_OID:
-        yield from _comment_row(known.routine.id, PROC, known.routine.comment)
-    for operator in known.routine.operators:
-        yield from _comment_row(operator.oid, OPERATOR, operator.comment)
-    for cast in known.routine.casts:
-        yield from _comment_row(cast.oid, CAST, cast.comment)
-
-
-@cached_rows_of_each("pg_description", Divided.BY_TYPE)
-def type_comments(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
-    """The comments of a type, and of a domain's constraints."""
-    yield from _comment_row(found.id, TYPE, found.comment)
-    if isinstance(found, Domain):
-        for oid, text in found.constraint_comments.items():
-            yield from _comment_row(oid, CONSTRAINT, text)
-
-
+@cached_rows_of_each("pg_description", Divided.BY_SCHEMA)
 @cached_rows_of_each("pg_description", Divided.BY_NAMED_OBJECT)
-def named_comment(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
-    """The comment of a collation, a publication or another named object."""
-    return _comment_row(named.id, declared_kind(named).catalog, named.comment)
+@cached_rows_of_each("pg_description", Divided.BY_TYPE)
+@cached_rows_of_each("pg_description", Divided.BY_ROUTINE)
+@cached_rows_of_each("pg_description", Divided.BY_RELATION)
+def comments(ctx: VirtualContext, found: Descriptor | Known) -> Iterator[Record]:
+    """The comments on one descriptor and its parts."""
+    holder = found.routine if isinstance(found, Known) else found
+    objects: list[Any] = [holder, *(part for field in _COMMENTED_PARTS for part in getattr(holder, field, ()))]
+    for one in objects:
+        if one.comment is not None:
+            address = address_of(one)
+            yield from _comment_row(address.oid, address.catalog, one.comment)
+    if isinstance(holder, Table | View):
+        for column_id, text in holder.column_comments.items():
+            if holder.schema_id == PG_TOAST:
+                yield from _comment_row(column_id, LARGE_OBJECT, text)
+            else:
+                yield from _comment_row(holder.id, CLASS, text, column_id)
+    if isinstance(holder, Domain):
+        for oid, text in holder.constraint_comments.items():
+            yield from _comment_row(oid, CONSTRAINT, text)
+    elif isinstance(holder, Table) and holder.constraint_comments:
+        oids = {index.name: index.constraint_oid for index in holder.indexes if index.constraint}
+        oids |= {check.name: check.oid for check in holder.checks}
+        oids |= {key.name: key.oid for key in holder.foreign_keys}
+        oids |= {one.name: oid for oid, one in listed_not_nulls(ctx.snapshot, holder).items()}
+        for name, oid in oids.items():
+            yield from _comment_row(oid, CONSTRAINT, holder.constraint_comments.get(name))
 
 
 @cached_rows_of("pg_description")
 def extension_comments(ctx: VirtualContext) -> Iterator[Record]:
-    """The comments of extensions."""
+    """The comments on extensions."""
     for extension in ctx.snapshot.extensions:
-        yield from _comment_row(extension.id, EXTENSION, extension.comment)
-
-
-@cached_rows_of_each("pg_description", Divided.BY_SCHEMA)
-def schema_comment(ctx: VirtualContext, schema: Schema) -> Iterator[Record]:
-    """The comment of a schema."""
-    return _comment_row(schema.id, NAMESPACE, schema.comment)
+        yield from comments(ctx, extension)
 
 
 @rows_of("pg_shdescription")
 def pg_shdescription(ctx: VirtualContext) -> Iterator[Record]:
-    """Comments of databases and roles."""
-    for database in ctx.snapshot.databases():
-        yield from _comment_row(database.id, DATABASE, database.comment)
-    for role in ctx.snapshot.roles():
-        yield from _comment_row(role.id, AUTHID, role.comment)
+    """The comments on databases and roles."""
+    for shared in (*ctx.snapshot.databases(), *ctx.snapshot.roles()):
+        yield from comments(ctx, shared)

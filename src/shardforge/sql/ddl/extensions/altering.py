@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, View
 from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import BY_SYNTAX
 from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -44,8 +45,7 @@ async def include_in_dumps(ddl: Ddl, oid: int, condition: str) -> None:
 
 async def alter_members(ddl: Ddl, node: Node) -> str:
     """ALTER EXTENSION ... ADD or DROP. Raises: 55000, 42P17, 42501."""
-    kind = node["objtype"].removeprefix("OBJECT_")
-    if kind in ("DATABASE", "EXTENSION", "INDEX", "PUBLICATION", "ROLE", "STATISTIC_EXT", "SUBSCRIPTION", "TABLESPACE"):
+    if not BY_SYNTAX[node["objtype"]].in_extensions:
         raise QueryError("cannot add an object of this type to an extension", "42P17")
     extension = await altered_extension(ddl, node["extname"], TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     member = await _lock_member(ddl, node["objtype"], node["object"])

@@ -6,7 +6,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.extensions.members import Described, Member, members_of, owning_extension
+from shardforge.sql.extensions.members import Described, Member, can_be_member, members_of, owning_extension
 from shardforge.sql.objects.addresses import address_of
 from shardforge.sql.objects.identities import describe
 
@@ -27,7 +27,7 @@ async def locked_members(ddl: Ddl, extension: Extension) -> list[Member]:
 def check_reusable(ddl: Ddl, found: object) -> None:
     """Raise 55000 if OR REPLACE or IF NOT EXISTS in a script finds a non-member, which any user could have created."""
     extension = ddl.catalog.extensions.get(ddl.ctx.installing)
-    if extension is not None and isinstance(found, Member) and owning_extension(ddl.catalog, found) is not extension:
+    if extension is not None and can_be_member(found) and owning_extension(ddl.catalog, found) is not extension:
         raise QueryError(
             f'{describe_member(ddl, found)} is not a member of extension "{extension.name}"',
             "55000",

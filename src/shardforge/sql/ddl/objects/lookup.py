@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/objectaddress.c (get_object_address, 
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog import kinds
@@ -58,20 +58,6 @@ from shardforge.sql.objects.edits import next_version, with_fields
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.not_nulls import not_null_named
 from shardforge.sql.types.registry import type_by_oid
-
-ALTERED_KINDS: Final[dict[str, tuple[type, ...]]] = {
-    "OBJECT_TABLE": (
-        Table,
-        View,
-        Sequence,
-        IndexRelation,
-    ),  # PostgreSQL lets ALTER TABLE name any of them
-    "OBJECT_VIEW": (View,),
-    "OBJECT_MATVIEW": (Table,),
-    "OBJECT_SEQUENCE": (Sequence,),
-    "OBJECT_FOREIGN_TABLE": (),  # foreign tables cannot exist, but IF EXISTS may name one
-    "OBJECT_INDEX": (IndexRelation, Table, View, Sequence),
-}
 
 
 def name_parts(target: Node) -> list[str]:
@@ -132,7 +118,8 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> StoredRelation | IndexRelat
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
         raise system_catalog_error(found)
-    if not isinstance(found, ALTERED_KINDS[kind]) or (kind == "OBJECT_MATVIEW" and not is_of_kind(found, kind)):
+    # As in PostgreSQL, ALTER TABLE and ALTER INDEX may name a relation of any kind.
+    if kind not in ("OBJECT_TABLE", "OBJECT_INDEX") and not is_of_kind(found, kind):
         raise wrong_kind_error(found, BY_SYNTAX[kind].word)
     return found
 

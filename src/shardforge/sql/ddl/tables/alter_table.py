@@ -25,7 +25,7 @@ from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.names import find, range_var, sql_words, wrong_kind_error
 from shardforge.sql.ddl.objects.commands import change_owner
-from shardforge.sql.ddl.objects.lookup import ALTERED_KINDS, find_altered
+from shardforge.sql.ddl.objects.lookup import find_altered
 from shardforge.sql.ddl.privileges.policies import SWITCHES, switch_row_security
 from shardforge.sql.ddl.routines.triggers import ENABLED, enable_triggers
 from shardforge.sql.ddl.tables import alter_columns as columns
@@ -168,8 +168,6 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
 async def _alter(ddl: Ddl, node: Node) -> str:
     kind = node.get("objtype", "OBJECT_TABLE")
     tag = f"ALTER {sql_words(kind)}"
-    if kind not in ALTERED_KINDS:
-        raise unsupported(tag)
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     found = find_altered(ddl, node, kind)
     if found is None:

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.kinds import EXTENSION, KINDS, PROC
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
@@ -22,33 +24,8 @@ from shardforge.sql.types.values import Array
 type Address = tuple[str, int, int]
 """The object's pg_catalog table, its oid, and a column number."""
 
-_WITHOUT_SCHEMA: Final = {
-    "access method": ("pg_am", "amname"),
-    "database": ("pg_database", "datname"),
-    "event trigger": ("pg_event_trigger", "evtname"),
-    "extension": ("pg_extension", "extname"),
-    "foreign-data wrapper": ("pg_foreign_data_wrapper", "fdwname"),
-    "language": ("pg_language", "lanname"),
-    "parameter ACL": ("pg_parameter_acl", "parname"),
-    "publication": ("pg_publication", "pubname"),
-    "role": ("pg_authid", "rolname"),
-    "schema": ("pg_namespace", "nspname"),
-    "server": ("pg_foreign_server", "srvname"),
-    "subscription": ("pg_subscription", "subname"),
-    "tablespace": ("pg_tablespace", "spcname"),
-}
-_IN_SCHEMA: Final = {
-    "collation": ("pg_collation", "coll"),
-    "conversion": ("pg_conversion", "con"),
-    "operator class": ("pg_opclass", "opc"),
-    "operator family": ("pg_opfamily", "opf"),
-    "statistics object": ("pg_statistic_ext", "stx"),
-    "text search configuration": ("pg_ts_config", "cfg"),
-    "text search dictionary": ("pg_ts_dict", "dict"),
-    "text search parser": ("pg_ts_parser", "prs"),
-    "text search template": ("pg_ts_template", "tmpl"),
-}
-"""The catalog table for each kind of object that belongs to a schema, and the prefix of that table's columns."""
+_NAMED: Final = {kind.word: kind.catalog for kind in KINDS if not kind.field and kind.catalog != PROC}
+"""The catalog of each kind that is not part of another object. Unless it is listed below, its name identifies it."""
 _OF_RELATION: Final = {
     "policy": ("pg_policy", "polname", "polrelid"),
     "rule": ("pg_rewrite", "rulename", "ev_class"),
@@ -109,10 +86,6 @@ class _Finder:
         self._context, self._catalog = context, context.catalog
 
     def address(self, kind: str, names: Sequence[str], args: Sequence[str]) -> Address:
-        if kind in _WITHOUT_SCHEMA:
-            return self._without_schema(kind, *_exactly(_at_least(names, 1), 1))
-        if kind in _IN_SCHEMA:
-            return self._in_schema(kind, names)
         if kind in _RELATIONS:
             return self._relation(kind, names)
         if kind in _COLUMNS:
@@ -131,7 +104,22 @@ class _Finder:
         if kind == "large object":
             oid = input_function(oids.OID, self._context.settings)(*_exactly(names, 1))
             return self._row("pg_largeobject", f"large object {oid}", oid=oid)
-        return self._between_two(kind, names, args)
+        return self._between_two(kind, names, args) or self._named(kind, names)
+
+    def _named(self, kind: str, names: Sequence[str]) -> Address:
+        if kind not in _NAMED:
+            raise QueryError(f'unrecognized object type "{kind}"', "22023")
+        if self._listing(kind)[2]:
+            return self._in_schema(kind, names)
+        return self._without_schema(kind, *_exactly(_at_least(names, 1), 1))
+
+    def _listing(self, kind: str) -> tuple[str, str, bool]:
+        """The catalog table that lists a kind, the prefix of its columns, and whether a schema qualifies the names."""
+        table = self._catalog.snapshot.relation_by_id(_NAMED[kind])
+        assert isinstance(table, VirtualTable), "every kind has a system catalog"
+        columns = [column.name for column in table.columns]
+        prefix = next(name for name in columns if name.endswith("name")).removesuffix("name")
+        return table.name, prefix, f"{prefix}namespace" in columns and table.id != EXTENSION
 
     def _values(self, table: str, column: str, filters: dict[str, object]) -> list[Any]:
         tests = " AND ".join(f"{name} = {quote_literal(str(value))}" for name, value in filters.items())
@@ -144,11 +132,11 @@ class _Finder:
         raise QueryError(f"{described} does not exist", sqlstate)
 
     def _without_schema(self, kind: str, name: str) -> Address:
-        table, column = _WITHOUT_SCHEMA[kind]
-        return self._row(table, f'{kind} "{name}"', _SQLSTATES.get(kind, "42704"), **{column: name})
+        table, prefix, _ = self._listing(kind)
+        return self._row(table, f'{kind} "{name}"', _SQLSTATES.get(kind, "42704"), **{f"{prefix}name": name})
 
     def _in_schema(self, kind: str, names: Sequence[str]) -> Address:
-        table, prefix = _IN_SCHEMA[kind]
+        table, prefix, _ = self._listing(kind)
         filters: dict[str, object] = {}
         method = ""
         if kind.startswith("operator"):
@@ -217,8 +205,8 @@ class _Finder:
         described = f"{kind.partition(' ')[0]} {names[-1]} ({', '.join(args)}) of {of}"
         return self._row(f"pg_{prefix}", described, **{prefix + name: value for name, value in filters.items()})
 
-    def _between_two(self, kind: str, names: Sequence[str], args: Sequence[str]) -> Address:
-        """Resolve an object that is identified by two others: one given in `names`, and one as the only argument."""
+    def _between_two(self, kind: str, names: Sequence[str], args: Sequence[str]) -> Address | None:
+        """Resolve an object that two others identify, one in `names` and one in `args`. None for any other kind."""
         find = {
             "cast": self._cast,
             "default acl": self._default_privileges,
@@ -228,9 +216,7 @@ class _Finder:
             "transform": self._transform,
             "user mapping": self._user_mapping,
         }.get(kind)
-        if find is None:
-            raise QueryError(f'unrecognized object type "{kind}"', "22023")
-        return find(_at_least(names, 1), *_exactly(args, 1, "argument"))
+        return None if find is None else find(_at_least(names, 1), *_exactly(args, 1, "argument"))
 
     def _type(self, name: str) -> tuple[int, str]:
         oid = self._catalog.regtype_in(name)
