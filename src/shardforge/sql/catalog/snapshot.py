@@ -405,8 +405,7 @@ class CatalogSnapshot:
     def descriptors_referring(self, keys: Collection[object], named: Named[Any]) -> list[Any]:
         """As `referring`, for relations, types, routines, named objects and schemas."""
         sets: Any = (self._relations, self.user_types.by_id, self.routines.by_id, self.objects.by_id, self._schemas)
-        indexes = [self._referrers(named, some, number) for number, some in enumerate(sets) if some]
-        return [one for index in indexes for one in index.of(keys)]
+        return [one for at, some in enumerate(sets) if some for one in self._referrers(named, some, at).of(keys)]
 
     def _referrers(self, keys_of: Named[Any], objects: SharedMap[int, Any], number: int = 0) -> Referrers:
         found: Referrers | None = self.derived.get((keys_of, number))
