@@ -1,4 +1,4 @@
-"""Derives the command name of a statement, such as "ALTER TABLE", for errors and the audit log. PURE.
+"""Derives the command name of a statement, such as "ALTER TABLE", for errors, event triggers and auditing. PURE.
 
 Source: PostgreSQL 15, CreateCommandTag (src/backend/tcop/utility.c).
 """
@@ -12,31 +12,27 @@ from typing import Final
 from shardforge.sql.ddl.names import sql_words
 from shardforge.sql.parse import Node
 
-_WORD: Final = re.compile(r"[A-Z][a-z]*")
+_WORD: Final = re.compile(r"MatView|TableSpace|[A-Z][a-z]*")
 _NAMES: Final = {
     "AlterDatabaseRefreshCollStmt": "ALTER DATABASE",
     "AlterDatabaseSetStmt": "ALTER DATABASE",
-    "AlterEnumStmt": "ALTER TYPE",
     "AlterExtensionContentsStmt": "ALTER EXTENSION",
+    "AlterForeignServerStmt": "ALTER SERVER",
     "AlterRoleSetStmt": "ALTER ROLE",
-    "AlterSeqStmt": "ALTER SEQUENCE",
-    "AlterStatsStmt": "ALTER STATISTICS",
+    "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTSConfigurationStmt": "ALTER TEXT SEARCH CONFIGURATION",
     "AlterTSDictionaryStmt": "ALTER TEXT SEARCH DICTIONARY",
     "CheckPointStmt": "CHECKPOINT",
     "CompositeTypeStmt": "CREATE TYPE",
     "ConstraintsSetStmt": "SET CONSTRAINTS",
     "CreatedbStmt": "CREATE DATABASE",
-    "CreateEnumStmt": "CREATE TYPE",
+    "CreateForeignServerStmt": "CREATE SERVER",
+    "CreatePLangStmt": "CREATE LANGUAGE",
     "CreateRangeStmt": "CREATE TYPE",
-    "CreateSeqStmt": "CREATE SEQUENCE",
-    "CreateStatsStmt": "CREATE STATISTICS",
     "CreateStmt": "CREATE TABLE",
-    "CreateTrigStmt": "CREATE TRIGGER",
     "DropdbStmt": "DROP DATABASE",
     "IndexStmt": "CREATE INDEX",
     "LockStmt": "LOCK TABLE",
-    "RefreshMatViewStmt": "REFRESH MATERIALIZED VIEW",
     "RuleStmt": "CREATE RULE",
     "SelectStmt": "SELECT INTO",
     "TruncateStmt": "TRUNCATE TABLE",
@@ -44,6 +40,19 @@ _NAMES: Final = {
     "ViewStmt": "CREATE VIEW",
 }
 """Commands whose name cannot be derived from the name of the parse node."""
+_SPELLED_OUT: Final = {
+    "Am": "ACCESS METHOD",
+    "Enum": "TYPE",
+    "Fdw": "FOREIGN DATA WRAPPER",
+    "MatView": "MATERIALIZED VIEW",
+    "Op": "OPERATOR",
+    "Sec": "SECURITY",
+    "Seq": "SEQUENCE",
+    "Stats": "STATISTICS",
+    "TableSpace": "TABLESPACE",
+    "Trig": "TRIGGER",
+}
+"""The words that the names of parse nodes abbreviate."""
 _BY_FIELD: Final = {
     "ClosePortalStmt": ("portalname", "CLOSE CURSOR", "CLOSE CURSOR ALL"),
     "CreateFunctionStmt": ("is_procedure", "CREATE PROCEDURE", "CREATE FUNCTION"),
@@ -56,6 +65,7 @@ _BY_FIELD: Final = {
 """Commands whose name depends on a field: (field, name if it is set, name otherwise)."""
 _BY_OBJECT: Final = {
     "AlterFunctionStmt": ("ALTER", "objtype"),
+    "AlterObjectDependsStmt": ("ALTER", "objectType"),
     "AlterObjectSchemaStmt": ("ALTER", "objectType"),
     "AlterOwnerStmt": ("ALTER", "objectType"),
     "AlterTableMoveAllStmt": ("ALTER", "objtype"),
@@ -88,4 +98,5 @@ def command_name(statement: Mapping[str, Node]) -> str:
         return str(node["target"].replace("_", " "))
     if name == "CreateTableAsStmt" and node.get("objtype") == "OBJECT_MATVIEW":
         return "CREATE MATERIALIZED VIEW"
-    return _NAMES.get(name) or " ".join(_WORD.findall(name.removesuffix("Stmt"))).upper()
+    parts = _WORD.findall(name.removesuffix("Stmt"))
+    return _NAMES.get(name) or " ".join(_SPELLED_OUT.get(part, part) for part in parts).upper()
