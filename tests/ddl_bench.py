@@ -60,7 +60,7 @@ class Bench:
         self.settings = Settings()
         self.sequences = SequenceState(self.settings, self)
         self.lock_owner = LockOwner(session_id)
-        self.workers = self.renewer = None
+        self.workers = self.renewer = self.record = None
         self.bulk = Chooser(None)
         self.statement_us = 0
         self.installing = 0
@@ -83,8 +83,8 @@ class Bench:
     def as_owner(self, table: Any) -> AbstractContextManager[None]:
         return nullcontext()  # there is one role
 
-    def audit_changes(self, before: object, after: object, changes: object) -> None:
-        """The bench has no audit log."""
+    def report_changes(self, before: object, after: object, changes: object) -> None:
+        """The bench has no audit log and no event triggers."""
 
     async def sessions_left(self, database: str) -> int:
         return 0

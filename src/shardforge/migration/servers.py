@@ -40,6 +40,10 @@ _SETTINGS: Final = (
     f"SET application_name = 'shardforge migrate'; {'; '.join(TEXT_FORMS)};"
     " SET check_function_bodies = off; SET synchronous_commit = local"
 )
+_WITHOUT_EVENT_TRIGGERS: Final = (
+    "SELECT set_config('event_triggers', 'off', false) WHERE current_setting('is_superuser') = 'on'"
+)
+"""The migrated event triggers must not reject the migration's own DDL, or add rows that the source lacks."""
 
 
 def is_passing(sqlstate: str | None) -> bool:
@@ -80,6 +84,8 @@ class Server:
         """Open an additional connection with the migration's settings."""
         connection = self.connect_with_defaults(prepare_threshold=None, **more)
         connection.execute(f"{_SETTINGS}; {UNHINDERED}")
+        if self.side != SOURCE:
+            connection.execute(_WITHOUT_EVENT_TRIGGERS)
         return connection
 
     def connect_with_defaults(self, **more: Any) -> Connection:

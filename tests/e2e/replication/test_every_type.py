@@ -134,6 +134,9 @@ OBJECTS = {
     "View": "CREATE VIEW app.shown AS TABLE app.item; CREATE MATERIALIZED VIEW app.kept AS SELECT 7 AS n",
     "Sequence": "CREATE SEQUENCE app.numbers; SELECT setval('app.numbers', 4611686018427387904)",
     "ExtendedStatistics": "CREATE STATISTICS app.pairs ON id, up FROM app.item",
+    "EventTrigger": """CREATE FUNCTION app.refuse() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN ASSERT false; END';
+        CREATE EVENT TRIGGER frozen ON ddl_command_start WHEN TAG IN ('DROP RULE') EXECUTE FUNCTION app.refuse();
+        ALTER EVENT TRIGGER frozen ENABLE ALWAYS""",
     "Publication": "CREATE PUBLICATION all_values FOR TABLES IN SCHEMA public",
     "Subscription": "CREATE SUBSCRIPTION idle CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false)",
 }

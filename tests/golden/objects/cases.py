@@ -113,6 +113,10 @@ _SEARCH = (
     "CREATE TEXT SEARCH CONFIGURATION s.search (parser = default)",
     "ALTER TEXT SEARCH CONFIGURATION s.search ADD MAPPING FOR asciiword WITH s.words",
 )
+_EVENT_TRIGGER = (
+    "CREATE FUNCTION s.f() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'",
+    "CREATE EVENT TRIGGER e ON sql_drop WHEN TAG IN ('DROP FUNCTION') EXECUTE FUNCTION s.f()",
+)
 
 SUBJECTS = {
     "table": Subject(
@@ -271,6 +275,8 @@ SUBJECTS = {
         "'publication', '{p}', '{}'",
         (_TABLE, "CREATE PUBLICATION p FOR TABLE s.t, TABLES IN SCHEMA elsewhere"),
     ),
+    "event trigger": Subject("EVENT TRIGGER e", "'event trigger', '{e}', '{}'", _EVENT_TRIGGER),
+    "event trigger function": Subject("FUNCTION s.f()", "'function', '{s,f}', '{}'", _EVENT_TRIGGER),
     "schema": Subject(
         "SCHEMA s",
         "'schema', '{s}', '{}'",
@@ -329,6 +335,20 @@ COMMENTS = """SELECT pg_describe_object(classoid, objoid, objsubid), description
     FROM pg_description WHERE description = 'noted' UNION ALL
     SELECT pg_describe_object(classoid, objoid, 0), description, NULL FROM pg_shdescription
     WHERE description = 'noted'"""
+_REPORTING = """CREATE FUNCTION report() RETURNS event_trigger LANGUAGE plpgsql AS $$ DECLARE line text; BEGIN
+    FOR line IN {} ORDER BY 1 LOOP RAISE NOTICE '%', line; END LOOP; END $$"""
+REPORTING_DROPS = (
+    _REPORTING.format(f"""SELECT concat_ws(' | ', object_type, object_identity, schema_name, object_name, original,
+        normal AND object_identity !~ '_RETURN|multirange|]$') FROM pg_event_trigger_dropped_objects()
+        WHERE object_type || ' ' || object_identity !~ '{_ABSENT_HERE}|^cast .s.r AS'"""),
+    "CREATE EVENT TRIGGER reporting ON sql_drop EXECUTE FUNCTION report()",
+)
+"""Ignores `normal` for the implied objects that PostgreSQL also reaches by a dependency that decides nothing."""
+REPORTING_COMMANDS = (
+    _REPORTING.format("""SELECT concat_ws(' | ', command_tag, object_type, object_identity, schema_name)
+        FROM pg_event_trigger_ddl_commands()"""),
+    "CREATE EVENT TRIGGER reporting ON ddl_command_end EXECUTE FUNCTION report()",
+)
 
 
 def commands(subject: Subject) -> dict[str, str]:
@@ -365,3 +385,6 @@ def trials(subject: Subject) -> Iterator[tuple[str, list[str]]]:
     yield "move", [command["move"], IDENTITY]
     for name, statement in command.items():
         yield f"{name} by another role", ["SET ROLE bob", statement]
+    yield "reported cascade", [*REPORTING_DROPS, f"{command['drop']} CASCADE"]
+    for name in ("comment", "owner", "rename", "move"):
+        yield f"reported {name}", [*REPORTING_COMMANDS, command[name]]

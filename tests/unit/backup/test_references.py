@@ -30,6 +30,7 @@ WITHOUT_OIDS = {
     "Domain": "name typmod version comment extension",
     "Enum": "name version comment",
     "EnumLabel": "name",
+    "EventTrigger": "name event tags enabled version comment",
     "ExtendedStatistics": "name columns kinds target version comment",
     "Extension": "name version comment requires no_relocate",
     "FamilyMember": "kind number",

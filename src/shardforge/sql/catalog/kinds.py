@@ -34,6 +34,7 @@ from shardforge.sql.catalog.grants import DefaultPrivileges
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.named_objects import (
     Collation,
+    EventTrigger,
     ExtendedStatistics,
     FamilyMember,
     NamedObject,
@@ -46,6 +47,7 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.rules import Rule
+from shardforge.versions import OLDEST, ClusterVersion
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +134,14 @@ class ObjectKind(NamedTuple):
     """The SQLSTATE for a name that is already in use."""
     in_extensions: bool = True
     """Whether an extension may have such an object as a member."""
+    since: ClusterVersion = OLDEST
+    """The cluster version from which such objects can be stored."""
+    for_superusers: bool = False
+    """Whether the owner must be a superuser."""
+    uses: tuple[str, ...] = ()
+    """The fields with the oids of objects that it depends on. `stored.references` declares the kinds that need more."""
+    columns: str = ""
+    """Its system catalog's columns, as `column=field`. Empty if a module of `virtual` generates the rows."""
 
 
 _MATERIALIZED_VIEW: Final = ObjectKind("materialized view", "OBJECT_MATVIEW", CLASS, Table, privileges="r")
@@ -170,7 +180,20 @@ KINDS: Final = (
     ObjectKind("operator family", "OBJECT_OPFAMILY", OPFAMILY, OperatorFamily, b"m"),
     ObjectKind("operator class", "OBJECT_OPCLASS", OPCLASS, OperatorClass, b"a"),
     ObjectKind("publication", "OBJECT_PUBLICATION", 6104, Publication, b"p", in_extensions=False),
-    ObjectKind("subscription", "OBJECT_SUBSCRIPTION", 6100, Subscription, b"u", in_extensions=False),
+    ObjectKind(
+        "subscription", "OBJECT_SUBSCRIPTION", 6100, Subscription, b"u", in_extensions=False, for_superusers=True
+    ),
+    ObjectKind(
+        "event trigger",
+        "OBJECT_EVENT_TRIGGER",
+        3466,
+        EventTrigger,
+        b"i",
+        since=ClusterVersion.V0_7,
+        for_superusers=True,
+        uses=("function",),
+        columns="oid=id evtname=name evtevent=event evtowner=owner evtfoid=function evtenabled=enabled evttags=tags",
+    ),
     # Parts of other objects.
     ObjectKind("column", "OBJECT_COLUMN", CLASS, Column, field="columns"),
     ObjectKind("index", "OBJECT_INDEX", CLASS, Index, field="indexes", in_extensions=False),
@@ -196,7 +219,6 @@ KINDS: Final = (
     ObjectKind("large object", "OBJECT_LARGEOBJECT", LARGE_OBJECT),
     ObjectKind("access method", "OBJECT_ACCESS_METHOD", ACCESS_METHOD),
     ObjectKind("conversion", "OBJECT_CONVERSION", 2607),
-    ObjectKind("event trigger", "OBJECT_EVENT_TRIGGER", 3466),
     ObjectKind("foreign-data wrapper", "OBJECT_FDW", 2328, keywords="FOREIGN DATA WRAPPER"),
     ObjectKind("foreign table", "OBJECT_FOREIGN_TABLE", CLASS),
     ObjectKind("language", "OBJECT_LANGUAGE", LANGUAGE),

@@ -1,8 +1,8 @@
 """Defines the descriptors of simple named objects, and the immutable set that holds them.
 
-These are text search objects, collations, extended statistics, and operator classes and families. Publications and
-subscriptions are in the same set, under schema 0. PostgreSQL's built-in objects of these kinds also have descriptors,
-but those are not stored (see `object_names`).
+These are text search objects, collations, extended statistics, and operator classes and families. The kinds that belong
+to no schema (`OfDatabase`) are in the same set, under schema 0. PostgreSQL's built-in objects of these kinds also have
+descriptors, but those are not stored (see `object_names`).
 """
 
 from __future__ import annotations
@@ -147,8 +147,25 @@ class OperatorClass(msgspec.Struct, frozen=True):
     comment: str | None = None
 
 
+class EventTrigger(msgspec.Struct, frozen=True):
+    """A function that runs before, during or after DDL statements."""
+
+    id: int
+    name: str
+    event: str
+    function: int
+    tags: tuple[str, ...] | None = None
+    """The commands for which it fires, or None for all."""
+    enabled: str = "O"
+    """The letter of pg_event_trigger.evtenabled."""
+    schema_id: int = 0
+    owner: int = 10
+    version: int = 1
+    comment: str | None = None
+
+
 OfMethod = OperatorFamily | OperatorClass
-OfDatabase = Publication | Subscription
+OfDatabase = Publication | Subscription | EventTrigger
 NamedObject = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase | OfMethod
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import cache
-from typing import Final
+from typing import Final, get_args
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
@@ -32,6 +32,7 @@ from shardforge.sql.catalog.named_objects import (
     Collation,
     NamedObject,
     NamedObjects,
+    OfDatabase,
     OperatorClass,
     OperatorFamily,
     SearchConfiguration,
@@ -41,7 +42,6 @@ from shardforge.sql.catalog.named_objects import (
 )
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, EXTENSION_METHODS, METHOD_NAMES
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
 from shardforge.sql.types.textsearch_names import (
     CONFIGURATIONS,
@@ -54,6 +54,7 @@ from shardforge.sql.types.textsearch_names import (
 _CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(regconfig|regdictionary|regcollation)\b")
 _COLLATION: Final = re.compile(r'pg_catalog\."(\d+):[adn]:(?:[^"]|"")*"')
 """Matches a collation's reference in stored text."""
+_WITHOUT_SCHEMA: Final = get_args(OfDatabase)
 
 
 @cache
@@ -116,7 +117,7 @@ def find_object[Kind: NamedObject](
     method: str = "",
 ) -> Kind | None:
     """Resolve a name, or return None. Raises: 3F000 if the schema does not exist."""
-    if kind in (Publication, Subscription):
+    if kind in _WITHOUT_SCHEMA:
         return catalog.objects.named(kind, 0, name)
     if schema is not None:
         schemas = [catalog.schema_for_lookup(schema, search_path)]

@@ -7,6 +7,7 @@ and names.
     tables/  indexes/  views/  routines/  usertypes/  privileges/  extensions/      statements, by kind of object
     objects/      COMMENT, RENAME, OWNER and SET SCHEMA, for all kinds
     drop/         DROP, for all kinds
+    events/       event triggers: their statements, and what they learn about other statements
     backfill/     work that reads all rows of a table: index builds and rewrites
 
 Invariants: only `Ddl.apply` writes descriptors (the stored definitions of objects), and it writes them into the

@@ -381,7 +381,7 @@ class Ddl:
         self.changes += changes
         former = self.catalog
         changed = self.ctx.catalog = former.with_changes(changes)
-        self.ctx.audit_changes(former, changed, ((one, self.current(one, former)) for one in changes))
+        self.ctx.report_changes(former, changed, ((one, self.current(one, former)) for one in changes))
 
     async def _with_extension_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
         """Update the member lists of extensions: remove dropped objects, add those that an install script creates."""

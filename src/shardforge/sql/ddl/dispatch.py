@@ -18,10 +18,12 @@ from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.typenames import with_type_names
 from shardforge.sql.ddl.backfill.verification import verify_changed
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
 from shardforge.sql.ddl.definition_upgrade import convert_affected_definitions
 from shardforge.sql.ddl.drop.statements import drop
+from shardforge.sql.ddl.events.statements import alter_event_trigger, create_event_trigger
 from shardforge.sql.ddl.extensions.altering import alter_members
 from shardforge.sql.ddl.extensions.installing import create_extension, update_extension
 from shardforge.sql.ddl.host import DdlContext
@@ -68,7 +70,13 @@ ATTEMPTS_MAX: Final = 1000
 
 
 async def _create_schema(ddl: Ddl, node: Node) -> str:
-    return await create_schema(ddl, node, _run)
+    return await create_schema(ddl, node, _run_element)
+
+
+async def _run_element(ddl: Ddl, statement: Node) -> str:
+    if ddl.ctx.record is not None:
+        ddl.ctx.record.begin(statement)
+    return await _run(ddl, statement)
 
 
 _STATEMENTS: Final[dict[str, Run]] = {
@@ -94,6 +102,8 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "CreateFunctionStmt": create_routine,
     "AlterFunctionStmt": alter_routine,
     "CreateTrigStmt": create_trigger,
+    "CreateEventTrigStmt": create_event_trigger,
+    "AlterEventTrigStmt": alter_event_trigger,
     "CreatePolicyStmt": create_policy,
     "AlterPolicyStmt": alter_policy,
     "DefineStmt": define,
@@ -135,29 +145,11 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "AlterPublicationStmt": alter_publication,
 }
 
-_UNSUPPORTED: Final = {
-    "AlterEventTrigStmt": "ALTER EVENT TRIGGER",
-    "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
-    "AlterForeignServerStmt": "ALTER SERVER",
+_UNSUPPORTED_FORMS: Final = {
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
-    "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",
-    "AlterUserMappingStmt": "ALTER USER MAPPING",
-    "CreateAmStmt": "CREATE ACCESS METHOD",
-    "CreateConversionStmt": "CREATE CONVERSION",
-    "CreateEventTrigStmt": "CREATE EVENT TRIGGER",
-    "CreateFdwStmt": "CREATE FOREIGN DATA WRAPPER",
-    "CreateForeignServerStmt": "CREATE SERVER",
-    "CreateForeignTableStmt": "CREATE FOREIGN TABLE",
-    "CreatePLangStmt": "CREATE LANGUAGE",
-    "CreateTableSpaceStmt": "CREATE TABLESPACE",
-    "CreateTransformStmt": "CREATE TRANSFORM",
-    "CreateUserMappingStmt": "CREATE USER MAPPING",
-    "DropTableSpaceStmt": "DROP TABLESPACE",
-    "DropUserMappingStmt": "DROP USER MAPPING",
-    "ImportForeignSchemaStmt": "IMPORT FOREIGN SCHEMA",
-    "SecLabelStmt": "SECURITY LABEL",
 }
+"""The unsupported statements whose command has other forms that are supported."""
 
 
 async def _run(ddl: Ddl, statement: Node) -> str:
@@ -166,7 +158,7 @@ async def _run(ddl: Ddl, statement: Node) -> str:
         statement_rights.check(ddl, ddl.ctx.access, name, node)
     function = _STATEMENTS.get(name)
     if function is None:
-        raise unsupported(_UNSUPPORTED.get(name, "this statement"))
+        raise unsupported(_UNSUPPORTED_FORMS.get(name) or command_name(statement))
     return await function(ddl, node)
 
 

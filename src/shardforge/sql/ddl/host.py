@@ -16,6 +16,7 @@ from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.ddl.events.record import Record
 from shardforge.sql.extensions.folder import Folder
 from shardforge.txn.coordinator import Transaction
 
@@ -122,10 +123,15 @@ class DdlContext(Protocol):
         """Run an extension's script with the given search path, as `role` if one is given."""
         ...
 
-    def audit_changes(
+    @property
+    def record(self) -> Record | None:
+        """Collects what the statement does for event triggers. None if none can fire."""
+        ...
+
+    def report_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
     ) -> None:
-        """Report changes, each with its old descriptor, to the audit log. Raises: 42501 if they disable auditing."""
+        """Report changes, each with its old descriptor, to `record` and the audit log. Raises: 42501."""
         ...
 
     async def sessions_left(self, database: str) -> int:

@@ -30,7 +30,9 @@ from shardforge.sql.pgdata.releases import VERSION_SETTING, only_for_databases
 from shardforge.sql.stored.result_changes import RESULT_CHANGES
 from shardforge.sql.types import oids
 
-SUPERUSERS: Final = frozenset({"session_replication_role", "log_statement", "log_min_duration_statement"})
+SUPERUSERS: Final = frozenset(
+    {"session_replication_role", "event_triggers", "log_statement", "log_min_duration_statement"}
+)
 """Settings that only superusers may change, because they can disable triggers, foreign keys or logging."""
 _FIXED = {
     "shardforge.commit_key": 'parameter "{}" can only be set for one transaction',

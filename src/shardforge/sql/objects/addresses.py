@@ -8,12 +8,13 @@ function holds the operators that call it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS
 from shardforge.sql import pgdata
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Column, CompositeType, RowType, Table, View
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, IndexRelation, StoredRelation, declared_kind
 from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.parts import column_oid, columns_with_oid
@@ -24,6 +25,8 @@ from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.stored.not_nulls import not_nulls
 from shardforge.sql.types.registry import find_type
 from shardforge.sql.types.textsearch_names import UNACCENT
+
+_PART_FIELDS: Final = tuple(dict.fromkeys(kind.field for kind in kinds.KINDS if kind.field))
 
 
 class Address(NamedTuple):
@@ -73,6 +76,21 @@ def address_of(found: Any) -> Address:
 def column_address(relation: RowType, column: Column) -> Address:
     """The address of a column or an attribute."""
     return Address(kinds.CLASS, relation.id, column.id)
+
+
+def contents(holder: Descriptor | None) -> dict[Address, Any]:
+    """A descriptor, its defaults, and the parts that it stores under their own oids, by address."""
+    if holder is None:
+        return {}
+    found: dict[Address, Any] = {address_of(holder): holder}
+    for field in _PART_FIELDS:
+        for part in getattr(holder, field, ()):
+            if isinstance(part, Column):
+                if not part.dropped and (part.default is not None or part.generated is not None):
+                    found[Address(kinds.ATTRDEF, holder.id, part.id)] = part
+            elif hasattr(part, "oid") or (isinstance(part, Index) and part.name):
+                found[address_of(part)] = part
+    return found
 
 
 def from_shown(catalog: CatalogSnapshot, shown: Address) -> Address:

@@ -82,6 +82,11 @@ class Cascade:
         return [target.address for target in self._targets]
 
     @property
+    def normal(self) -> set[Address]:
+        """The objects that a normal dependency led to."""
+        return {target.address for target in self._targets if NORMAL in target.reached_by}
+
+    @property
     def stored(self) -> list[Located]:
         """The definitions of those objects. The members of built-in extensions have none."""
         return [found for target in self._targets if (found := self._graph.locate(target.address))]

@@ -53,7 +53,7 @@ from shardforge.sql.routines.row_checks import FieldDomains
 from shardforge.sql.routines.sql_bodies import Arguments, Suspended, compile_as_expression, run_sql
 from shardforge.sql.routines.statements import Returned, block, output_row, returned_row
 from shardforge.sql.routines.syntax import Fragment, Target
-from shardforge.sql.routines.triggers import begin, result_of, trigger_body
+from shardforge.sql.routines.triggers import begin, event_trigger_body, result_of, trigger_body
 from shardforge.sql.routines.validation import check_returns
 from shardforge.sql.routines.variables import Names
 from shardforge.sql.types import oids
@@ -300,7 +300,7 @@ class Routines:
             rows, types = values
             caller = Caller(self._host.context().eval, self._host.catalog, self._direct_evaluator)
             return fold(caller, routine, use._replace(arg_types=types), rows)
-        if routine.result_type == oids.TRIGGER:
+        if routine.result_type in (oids.TRIGGER, oids.EVENT_TRIGGER):
             raise QueryError("trigger functions can only be called as triggers", "0A000")
         return await self._in_body(routine, partial(self._call, routine, use, values, on_demand))
 
@@ -429,6 +429,15 @@ class Routines:
         frame = Frame(body, self._host, self._host.context().eval, ())
         begin(frame, trigger, event)
         return frame
+
+    async def fire_event(self, routine: Routine, event: str, tag: str) -> None:
+        """Run an event trigger's function."""
+
+        async def run() -> None:
+            body = self._kept(routine, routine.id, partial(event_trigger_body, routine))
+            await self.run(Frame(body, self._host, self._host.context().eval, (event, tag)))
+
+        await self._in_body(routine, run)
 
     @contextmanager
     def in_key_action(self, owner: int) -> Iterator[None]:

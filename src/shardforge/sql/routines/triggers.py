@@ -60,6 +60,16 @@ def trigger_body(
     return body
 
 
+def event_trigger_body(routine: Routine, environment: BindEnvironment) -> Compiled:
+    """Compile an event trigger function. Its first two slots are TG_EVENT and TG_TAG."""
+    names, variables = Names(label=routine.name), [Variable("tg_event", oids.TEXT), Variable("tg_tag", oids.TEXT)]
+    names.slots = {variable.name: slot for slot, variable in enumerate(variables)}
+    body = Compiled(name_in_contexts(routine, environment), "plpgsql", variables, oids.VOID, returns_set=False)
+    body.routine = routine
+    read(body, routine.source, names, Types(environment, variables), environment.settings)
+    return body
+
+
 def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
     """Initialize NEW, OLD, the TG_ variables and the transition tables for an event."""
     table = event.table

@@ -27,7 +27,7 @@ from shardforge.sql.routines.frame import Compiled
 from shardforge.sql.routines.python import PYTHON, check
 from shardforge.sql.routines.symbols import SYMBOL_LANGUAGES
 from shardforge.sql.routines.syntax import Fragment
-from shardforge.sql.routines.triggers import trigger_body
+from shardforge.sql.routines.triggers import event_trigger_body, trigger_body
 from shardforge.sql.routines.variables import VariableResolver
 from shardforge.sql.stored.rules import select
 from shardforge.sql.types import oids
@@ -90,9 +90,12 @@ def validate(routine: Routine, environment: BindEnvironment, notice: Notice) -> 
     if routine.language == PYTHON:
         check(routine)
         return
-    if routine.result_type == oids.EVENT_TRIGGER and routine.parameters:
-        raise QueryError("event trigger functions cannot have declared arguments", "42P13")
-    if routine.result_type == oids.TRIGGER:
+    if routine.result_type == oids.EVENT_TRIGGER:
+        if routine.parameters:
+            raise QueryError("event trigger functions cannot have declared arguments", "42P13")
+        body = event_trigger_body(routine, environment)
+        check_returns(body)
+    elif routine.result_type == oids.TRIGGER:
         if routine.parameters:
             raise QueryError(
                 "trigger functions cannot have declared arguments",
@@ -127,7 +130,7 @@ def check_returns(body: Compiled) -> None:
         routine_kind = "function returning set"
     elif is_procedure:
         routine_kind = "a procedure"
-    elif body.result in (oids.VOID, oids.EVENT_TRIGGER):
+    elif body.result == oids.VOID:
         routine_kind = "function returning void"
     elif body.outputs:
         routine_kind = "function with OUT parameters"

@@ -15,13 +15,14 @@ from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.events.record import Record
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.constraints.details import Viewer
 from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.host import FunctionHost
+from shardforge.sql.functions.host import DdlEvent, FunctionHost
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.audit.auditor import Auditor
 from shardforge.sql.session.cluster.backends import Backends
@@ -90,10 +91,11 @@ class SessionState(Process):
         self.cursors: dict[str, Cursor] = {}
         self.notices: list[tuple[str, DatabaseError]] = []
         self.muted = False
-        """Whether notices are dropped instead of queued.
-
-        A queued notice may be sent at once, and cannot be retracted.
-        """
+        """Whether the session is running a statement of its own, which sends no notices and fires no event triggers."""
+        self.ddl_record: Record | None = None
+        """What the running DDL statement has done so far, if event triggers may ask for it."""
+        self.ddl_event: DdlEvent | None = None
+        """The event whose trigger is running."""
         self.installing = 0
         """The oid of the extension whose script is running, or 0. Meanwhile only WARNING and INFO notices are sent."""
         self.auditor = Auditor(self)
@@ -426,8 +428,8 @@ class SessionState(Process):
             await check(self.instance, self._older_than_row_check())
 
     def serve_upkeep(self) -> None:
-        """Allow a new internal session to write even while the cluster is read-only."""
-        self.passes_gate = False
+        """Allow a new internal session to write even while the cluster is read-only, and mute it."""
+        self.passes_gate, self.muted = False, True
         self.adopt_transaction_defaults()
 
     def adopt_transaction_defaults(self) -> None:

@@ -16,7 +16,7 @@ import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, override
+from typing import Any, Final, NamedTuple, get_args, override
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -33,9 +33,10 @@ from shardforge.sql.catalog.extensions import Extension, InitialPrivileges
 from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.kinds import BY_STRUCT
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning
-from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.usertypes import base_of
@@ -538,10 +539,10 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     Uses: {"relations": _every(_recorded), "columns": _every(_column(Kind.NAMED, NORMAL)), "others": _every(_recorded)},
     Operator: {"oid": _OWN, "schema_id": _PLACE, "owner": _OWNER, "left": _USE, "right": _USE},
     Cast: {"oid": _OWN, "source": _USE, "target": _USE},
+    # The default for a named object. The entries below replace it.
+    **{struct: _OBJECT | dict.fromkeys(BY_STRUCT[struct].uses, _USE) for struct in get_args(named.NamedObject)},
     named.SearchConfiguration: _OBJECT | {"mappings": _every(_PART)},
     named.SearchMapping: {"dictionaries": _every(_USE)},
-    named.SearchDictionary: _OBJECT,
-    named.Collation: _OBJECT,
     named.ExtendedStatistics: _OBJECT | {"table": _LINK, "expressions": _every(_expression)},
     named.OperatorFamily: _OBJECT | {"members": _some(_PART)},
     named.FamilyMember: {"oid": _OWN}
@@ -551,7 +552,6 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     Publication: _OBJECT | {"tables": _some(_PART), "schemas": _some(_PART)},
     PublishedTable: {"oid": _OWN, "table": _BELONGS_TO, "condition": _expression},
     PublishedSchema: {"oid": _OWN, "schema": _oid(Kind.PLACE, AUTO)},
-    Subscription: _OBJECT,
     d.Schema: {"id": _OWN, "database_id": _CopiedOnly(_PLACE), "owner": _OWNER, "acl": _some(_PART)},
     d.Database: {
         "id": _OWN,

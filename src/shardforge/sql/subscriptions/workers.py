@@ -203,6 +203,7 @@ class Worker:
         await self._store_error(text)
         if disables:
             session = self._session()
+            session.muted = True
             await followed_by(session.execute(f"ALTER SUBSCRIPTION {self._name} DISABLE"), session.close)
         return disables
 

@@ -8,7 +8,8 @@ row. A column missing from the dictionary is NULL. There are two ways to registe
 - `@cached_rows_of("pg_class")` caches its rows (see `row_cache`). A table can have several such generators, called
   *sections*, whose rows are concatenated.
 
-A relation in `EMPTY` has no rows by design. A relation that is neither registered nor in `EMPTY` does not exist.
+The catalog of a kind of object needs no generator, because its rows follow from the kind's `columns`. A relation in
+`EMPTY` has no rows by design. Any other relation without a generator does not exist.
 
 In the data file, a column or relation that exists only in some PostgreSQL versions ends with a version range, such as
 `16-`. The dictionaries contain the columns of all versions, and each version selects its own.
@@ -22,11 +23,13 @@ from importlib.resources import files
 from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Column, Schema
+from shardforge.sql.catalog.kinds import BY_CATALOG, ObjectKind
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS, domain_oid
 from shardforge.sql.pgdata.releases import versions_in
 from shardforge.sql.plan.catalog_narrowing import schemas_with
 from shardforge.sql.stored.shown import Reader
+from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.audience import AUDIENCE, seen_by
 from shardforge.sql.virtual.row_cache import Divided, Section, find_rows, listed, printed
 
@@ -48,13 +51,8 @@ _SECTIONS: Final[dict[tuple[str, str], list[tuple[Make, Divided | None]]]] = {}
 
 EMPTY: Final = frozenset(
     {
-        "pg_event_trigger",
-        "pg_foreign_data_wrapper",
-        "pg_foreign_server",
         "pg_foreign_table",
         "pg_ident_file_mappings",
-        "pg_largeobject",
-        "pg_parameter_acl",
         "pg_prepared_xacts",
         "pg_replication_origin",
         "pg_replication_origin_status",
@@ -79,8 +77,6 @@ EMPTY: Final = frozenset(
         "pg_statistic_ext_data",
         "pg_stats_ext",
         "pg_stats_ext_exprs",
-        "pg_transform",
-        "pg_user_mapping",
         "pg_user_mappings",
         *("_pg_foreign_data_wrappers", "_pg_foreign_servers", "_pg_foreign_table_columns", "_pg_foreign_tables"),
         *("_pg_user_mappings", "column_options", "foreign_data_wrapper_options", "foreign_data_wrappers"),
@@ -188,6 +184,15 @@ def _no_rows(ctx: VirtualContext) -> Iterable[Record]:
     return ()
 
 
+def _declared_rows(kind: ObjectKind, ctx: VirtualContext) -> Iterator[Record]:
+    """One row for each named object of a kind, with the columns that the kind declares."""
+    struct: Any = kind.struct
+    columns = [entry.split("=") for entry in kind.columns.split()]
+    for found in ctx.snapshot.objects.of_kind(struct) if columns else ():
+        values = ((column, getattr(found, field)) for column, field in columns)
+        yield {column: Array(value) if isinstance(value, tuple) else value for column, value in values}
+
+
 @cache
 def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
     """Every catalog table of a version that has a generator or is empty, by schema and name."""
@@ -197,7 +202,9 @@ def all_tables(version: int) -> dict[tuple[str, str], VirtualTable]:
             continue
         make = _GENERATORS.get((schema, name)) or (_no_rows if name in EMPTY else None)
         if make is None and (schema, name) not in _SECTIONS:
-            continue
+            if int(oid) not in BY_CATALOG:
+                continue
+            make = partial(_declared_rows, BY_CATALOG[int(oid)])
         columns = _columns(columns_text, version)
         names = [column.name for column in columns] + [AUDIENCE] * (schema == INFORMATION)
         find: Find | None = None

@@ -18,6 +18,7 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
 from shardforge.sql.catalog.expressions.contexts import needs_version_0_7
+from shardforge.sql.catalog.kinds import BY_STRUCT
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 Sought = Callable[[Declared], bool]
@@ -27,6 +28,9 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     """The oldest cluster version that reads a descriptor correctly. Raises: 55000 if it needs more than `allowed`."""
     used: list[tuple[Declared, str]] = []
     _with_defaults(descriptor, _is_new, used)
+    kind = BY_STRUCT.get(type(descriptor))
+    if kind is not None and kind.since > OLDEST:
+        used.append((Declared(kind.since, copied=True), f"{kind.word}s"))
     if needs_version_0_7(descriptor):
         used.append((Declared(ClusterVersion.V0_7, copied=True), "an expression with bindings"))
     since, name = max(((declared.since, name) for declared, name in used), default=(OLDEST, ""))

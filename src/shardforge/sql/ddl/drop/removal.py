@@ -26,6 +26,7 @@ from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.events.record import Drop
 from shardforge.sql.ddl.objects.lookup import lock_holder, relocated
 from shardforge.sql.ddl.replication.dependents import check_no_slots
 from shardforge.sql.ddl.tables.alter_constraints import drop_key
@@ -66,6 +67,8 @@ async def drop_objects(
         if notice is not None:
             ddl.notice(notice[0], detail=notice[1])
         await _remove(ddl, targets)
+    if ddl.ctx.record is not None:
+        ddl.ctx.record.drops.append(Drop(catalog, search.addresses, set(named), search.normal))
     return search.addresses
 
 

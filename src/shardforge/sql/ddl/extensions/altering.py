@@ -94,7 +94,8 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
     if schema.id == old.id:
         return
     _check_move(ddl, extension, schema)
-    moved = {oid_of(one): one for one in await locked_members(ddl, extension) if not isinstance(one, Schema | Cast)}
+    locked = await locked_members(ddl, extension)
+    moved = {oid_of(one): one for one in locked if not isinstance(one, Schema | Cast) and one.schema_id}
     for member in list(moved.values()):
         if member.schema_id != old.id:
             detail = f'{describe_member(ddl, member)} is not in the extension\'s schema "{old.name}"'

@@ -14,9 +14,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import Domain, Role, Schema, Sequence, Table, UserType
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, StoredRelation, word_of
+from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -196,19 +195,7 @@ async def change_owner(ddl: Ddl, address: Address, owner: Role) -> None:
         _check_not_owned(ddl, part, f'cannot change owner of sequence "{part.name}"')
         if isinstance(part, Schema) and part.name in SYSTEM_SCHEMAS:
             raise unsupported("ALTER SCHEMA ... OWNER TO for a system schema")
-    # As in PostgreSQL, only a superuser may give a database-wide or schema-wide publication to an ordinary role.
-    what = _for_superusers(part)
-    if what and not owner.superuser and (ddl.ctx.access is not None or isinstance(part, Subscription)):
-        message = f'permission denied to change owner of {word_of(part)} "{part.name}"'
-        raise QueryError(message, "42501", hint=f"The owner of a {what} must be a superuser.")
     await change_fields(ddl, found, *_owned_sequences(ddl, part), owner=owner.id)
-
-
-def _for_superusers(found: object) -> str:
-    """Describe an object that only superusers can create, for an error hint. Empty for other objects."""
-    if isinstance(found, Publication) and (found.all_tables or found.schemas):
-        return f"FOR {'ALL TABLES' if found.all_tables else 'TABLES IN SCHEMA'} publication"
-    return "subscription" if isinstance(found, Subscription) else ""
 
 
 def _owned_sequences(ddl: Ddl, found: object) -> list[Located]:

@@ -29,9 +29,11 @@ from shardforge.sql.catalog.kinds import (
     ObjectKind,
     Relation,
     StoredRelation,
+    declared_kind,
 )
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
@@ -228,8 +230,22 @@ def relocated(ddl: Ddl, address: Address) -> Located:
     return found
 
 
+def _check_may_own(ddl: Ddl, found: Any, owner: int) -> None:
+    """Raise 42501 if an object that only superusers can create would go to an ordinary role."""
+    kind = declared_kind(found)
+    what = kind.word if kind.for_superusers else ""
+    # As in PostgreSQL, a superuser may give a database-wide or schema-wide publication to an ordinary role.
+    if isinstance(found, Publication) and (found.all_tables or found.schemas) and ddl.ctx.access is not None:
+        what = f"FOR {'ALL TABLES' if found.all_tables else 'TABLES IN SCHEMA'} publication"
+    if what and (role := ddl.catalog.role_by_id(owner)) is not None and not role.superuser:
+        hint = f"The owner of {'an' if what[0] in 'aeiou' else 'a'} {what} must be a superuser."
+        raise QueryError(f'permission denied to change owner of {kind.word} "{found.name}"', "42501", hint=hint)
+
+
 async def change_fields(ddl: Ddl, found: Located, /, *others: Located, **fields: Any) -> None:
     """Store objects with new values in some fields. Each has a different holder. Raises: 42501."""
+    if "owner" in fields:
+        _check_may_own(ddl, found.part, fields["owner"])
     changed = [next_version(with_fields(one, **fields)) for one in (found, *others)]
     access = ddl.ctx.access
     if access is None or not isinstance(found.part, Operator):

@@ -248,6 +248,8 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
         raise
     if language == PYTHON:
         _check_python(ddl, result)
+    elif language == "sql" and result in (oids.TRIGGER, oids.EVENT_TRIGGER):
+        raise QueryError(f"SQL functions cannot return type {format_type(result)}", "42P13")
     library = ""
     if language in SYMBOL_LANGUAGES and "as" in options:
         if ddl.ctx.access is not None:
@@ -319,7 +321,7 @@ def _check_python(ddl: Ddl, result: int) -> None:
         raise QueryError(f"permission denied for language {PYTHON}", "42501")
     if not ddl.ctx.runs_python:
         raise switched_off()
-    if result == oids.TRIGGER:
+    if result in (oids.TRIGGER, oids.EVENT_TRIGGER):
         raise unsupported(f"a trigger function in LANGUAGE {PYTHON}")
 
 

@@ -23,6 +23,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.events.rewrites import announce_rewrites
 from shardforge.sql.ddl.names import find, range_var, sql_words, wrong_kind_error
 from shardforge.sql.ddl.objects.commands import change_owner
 from shardforge.sql.ddl.objects.lookup import find_altered
@@ -128,6 +129,7 @@ async def alter_table(ddl: Ddl, node: Node) -> str:
 
 
 async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
+    await announce_rewrites(ddl, node)
     found = find(ddl, node["relation"])
     if isinstance(found, Table) and found.inheritance is not None:
         return await alter_with_descendants(ddl, found, node, _alter)

@@ -247,7 +247,8 @@ class Auditor:
 
     async def log_call(self, routine: Routine) -> None:
         """Log the first call of a user-defined function or procedure in the running statement."""
-        if "FUNCTION" in self._policy.classes and routine.id >= FIRST_USER_OID and routine.result_type != oids.TRIGGER:
+        is_trigger = routine.result_type in (oids.TRIGGER, oids.EVENT_TRIGGER)
+        if "FUNCTION" in self._policy.classes and routine.id >= FIRST_USER_OID and not is_trigger:
             function = Named("FUNCTION", named(self._session.catalog, routine).name)
             await self._log(self._current(), [Entry("SESSION", "FUNCTION", "EXECUTE", function)])
 

@@ -35,7 +35,7 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
     ((name, node),) = statement.items()
     if name == "ReindexStmt":
         return await _reindex(session, node)
-    if name == "VacuumStmt" and _starts_transaction(session) and not session.in_script and not session.routines.running:
+    if name == "VacuumStmt" and _starts_transaction(session) and not session.in_script:
         return await _analyze(session, node)
     if name == "IndexStmt" and node.get("concurrent"):
         return await _create_index(session, node)
@@ -157,8 +157,11 @@ def _authorized_ddl(session: SessionState, name: str, node: Node) -> Ddl:
 
 
 def _starts_transaction(session: SessionState) -> bool:
-    """Whether the statement is the first in an implicit transaction."""
-    return not session.in_block and not session.has_implicit_transaction
+    """Whether the statement is the first in an implicit transaction. Its event triggers may have begun that."""
+    if session.in_block or session.routines.running:
+        return False
+    record = session.ddl_record
+    return not session.has_implicit_transaction or (record is not None and record.starts_transaction)
 
 
 def _require_own_transaction(session: SessionState, statement: str) -> None:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import TransactionError, unsupported
@@ -28,7 +29,7 @@ from shardforge.sql.session.commands import (
     shard_view,
 )
 from shardforge.sql.session.commands import call as calling
-from shardforge.sql.session.ddl import restricted
+from shardforge.sql.session.ddl import events, restricted
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.ddl.leftovers import prune_dropped_entries
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
@@ -109,6 +110,12 @@ async def _run_with_snapshot(
 
 
 def _run(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
+    if name not in _WITHOUT_SNAPSHOT and events.may_fire(session, prepared.node):
+        return events.run(session, prepared.node, partial(_handle, session, name, prepared, params))
+    return _handle(session, name, prepared, params)
+
+
+def _handle(session: TransactionControl, name: str, prepared: Prepared, params: Sequence[Any]) -> Awaitable[Outcome]:
     if name == "UpdateStmt" and prepared.steps is None:  # an UPDATE with neither a plan nor rules: pg_constraint
         return revalidation.run(session, prepared, params)
     function = _HANDLERS.get(name) or session.instance.features.statements.get(name)

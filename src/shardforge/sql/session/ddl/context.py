@@ -17,6 +17,7 @@ from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.ddl.events.record import Record, Step
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.extensions.folder import Folder
 from shardforge.sql.functions.system.other_sessions import check_may_interrupt
@@ -177,12 +178,24 @@ class SessionDdl:
         await run_script(self.session, extension, file, text, path, role)
         self.transaction.begin_statement()
 
-    def audit_changes(
+    @property
+    def record(self) -> Record | None:
+        """Collects what the statement does for event triggers. None if none can fire."""
+        return self.session.ddl_record
+
+    def report_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
     ) -> None:
-        """Report changes, each with its old descriptor, to the auditor. Raises: 42501 if they would stop an audit."""
-        if self.session.settings.audit is not None:
-            self.session.auditor.review_changes(before, after, list(changes))
+        """Report changes, each with its old descriptor, to `record` and the auditor.
+
+        Raises: 42501 if they would stop an audit.
+        """
+        record, is_audited = self.record, self.session.settings.audit is not None
+        listed = list(changes) if record is not None or is_audited else []
+        if is_audited:
+            self.session.auditor.review_changes(before, after, listed)
+        if record is not None:
+            record.commands[-1].steps += [Step(before, old, change.descriptor) for change, old in listed]
 
     async def sessions_left(self, database: str) -> int:
         """Return how many other sessions use a database, after a short wait for those that are about to end."""

@@ -56,7 +56,6 @@ DEFAULTS: Final = {
     "enable_seqscan": "on",
     "enable_sort": "on",
     "enable_tidscan": "on",
-    "event_triggers": "on",
     "extension_control_path": "$system",
     "extension_destdir": "",
     "file_copy_method": "copy",

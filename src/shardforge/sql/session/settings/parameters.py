@@ -282,6 +282,7 @@ _TABLE = [
     Parameter("default_transaction_read_only", "off", switch, reported=True),
     Parameter("default_with_oids", "off", _with_oids),
     Parameter("escape_string_warning", "on", switch),
+    _like_postgresql("event_triggers", "on"),
     Parameter("exit_on_error", "off", _only_off),
     _like_postgresql("extra_float_digits", "1"),
     Parameter("hot_standby", "on", switch, read_only=True),

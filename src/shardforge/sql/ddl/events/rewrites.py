@@ -1,0 +1,139 @@
+"""Fires table_rewrite before the ALTER TABLE commands for which PostgreSQL rewrites a table.
+
+These are not quite the commands that rewrite a table here. Following PostgreSQL means that a trigger which forbids
+rewrites accepts the same migrations on both. The reasons are predicted from the commands, so that a trigger can reject
+the statement before it has locked the table or copied a row.
+
+Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables, ATColumnChangeRequiresRewrite).
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql import pgdata
+from shardforge.sql.bind import bind_default
+from shardforge.sql.bind.inheritance import descendants
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.bind.tables import column_default
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.ddl import expressions
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import find
+from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.definition import Definition, read_column
+from shardforge.sql.ddl.types import column_type
+from shardforge.sql.stored.expressions import is_volatile
+from shardforge.sql.types import oids
+
+# The bits of pg_event_trigger_table_rewrite_reason.
+_PERSISTENCE: Final = 1
+_NEW_VALUES: Final = 2
+_NEW_TYPE: Final = 4
+
+_PERSISTENCE_COMMANDS: Final = ("AT_SetLogged", "AT_SetUnLogged")
+_TIMES: Final = frozenset({oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIME, oids.TIMETZ})
+_MICROSECONDS: Final = 6
+_UTC: Final = re.compile(r"(?i)(etc/)?(utc|uct|gmt|zulu|universal|greenwich)([+-]?0)?|<[+-]00>[+-]00")
+
+
+async def announce_rewrites(ddl: Ddl, node: Node) -> None:
+    """Fire table_rewrite for each table that an ALTER TABLE rewrites. The caller must look tables up afterwards."""
+    record = ddl.ctx.record
+    if record is None or record.before_rewrite is None:
+        return
+    root = find(ddl, node["relation"])
+    if not isinstance(root, Table):
+        return
+    tables, commands = [root], [item["AlterTableCmd"] for item in node["cmds"]]
+    if node["relation"].get("inh"):
+        tables = [*with_partitions(ddl.catalog, root), *(child for child, _ in descendants(ddl.catalog, root))]
+    inherited = [command for command in commands if command["subtype"] not in _PERSISTENCE_COMMANDS]
+    for table in each(tables):
+        if table.partitioning is None and table.id not in record.rewritten:
+            reason = 0
+            for command in commands if table.id == root.id else inherited:
+                with suppress(QueryError):  # the command raises the error when it runs
+                    reason |= _reason(ddl, table, command, commands)
+            if reason:
+                record.rewritten.add(table.id)
+                await record.before_rewrite(table.id, reason)
+
+
+def _reason(ddl: Ddl, table: Table, command: Node, commands: list[Node]) -> int:
+    match command["subtype"]:
+        case subtype if subtype in _PERSISTENCE_COMMANDS:
+            changes = table.unlogged != (subtype == "AT_SetUnLogged") and not table.temporary_session
+            return _PERSISTENCE * changes
+        case "AT_SetExpression":
+            column = build.existing_column(table, command["name"])
+            return _NEW_VALUES * (column.generated is not None and not column.virtual)
+        case "AT_AddColumn":
+            node = command["def"]["ColumnDef"]
+            dropped = [one["name"] for one in commands if one["subtype"] == "AT_DropColumn"]
+            is_new = build.column_named(table, node["colname"]) is None or node["colname"] in dropped
+            return _NEW_VALUES * (is_new and _computes_values(ddl, table, node))
+        case "AT_AlterColumnType":
+            column = build.existing_column(table, command["name"])
+            return _NEW_TYPE * (not column.virtual and _converts_values(ddl, column, command["def"]["ColumnDef"]))
+    return 0
+
+
+def _computes_values(ddl: Ddl, table: Table, node: Node) -> bool:
+    """Whether a new column's value must be computed or checked for each row."""
+    new = read_column(ddl, node, table.name, Definition())
+    if new.virtual:
+        return False
+    if new.serial or new.identity or new.generated is not None or _has_constraints(ddl, new.domain):
+        return True
+    column = Column(0, new.name, new.type_oid, new.typmod, domain=new.domain)
+    if new.default is None:
+        text = column_default(column, ddl.catalog)
+    else:
+        text = expressions.default(ddl, table, column, new.default)
+    return text is not None and is_volatile(bind_default(text, column, expressions.environment(ddl)))
+
+
+def _has_constraints(ddl: Ddl, oid: int) -> bool:
+    domain = ddl.catalog.domain_by_id(oid)
+    return domain is not None and (bool(domain.checks) or domain.not_null or _has_constraints(ddl, domain.parent))
+
+
+def _converts_values(ddl: Ddl, column: Column, node: Node) -> bool:
+    """Whether a type change does more than relabel the column's values."""
+    types, using = [column_type(ddl, node["typeName"], column.name)], node.get("raw_default")
+    while using is not None and "TypeCast" in using:
+        types.insert(0, column_type(ddl, using["TypeCast"]["typeName"], column.name))
+        using = using["TypeCast"]["arg"]
+    if using is not None and using.get("ColumnRef", {}).get("fields", [{}])[-1] != {"String": {"sval": column.name}}:
+        return True
+    oid, typmod, domain = column.type_oid, column.typmod, column.domain
+    for new_oid, new_typmod, new_domain in types:
+        if (new_domain != domain and _has_constraints(ddl, new_domain)) or not _is_relabeled(ddl, oid, new_oid):
+            return True
+        if not _admits_all(new_oid, typmod if new_oid == oid else -1, new_typmod):
+            return True
+        oid, typmod, domain = new_oid, new_typmod, new_domain
+    return False
+
+
+def _is_relabeled(ddl: Ddl, old: int, new: int) -> bool:
+    if {old, new} == {oids.TIMESTAMP, oids.TIMESTAMPTZ}:
+        return _UTC.fullmatch(ddl.ctx.settings.get("timezone") or "") is not None
+    cast = pgdata.casts().get((old, new))
+    return old == new or (cast is not None and cast.castmethod == "b")
+
+
+def _admits_all(oid: int, old: int, new: int) -> bool:
+    """Whether the type modifier `new` leaves every value of the modifier `old` unchanged."""
+    if new in (-1, old) or (oid in _TIMES and new == _MICROSECONDS):
+        return True
+    if oid == oids.NUMERIC:  # the precision is in the upper half, and the scale in the lower one
+        return 0 <= old <= new and old & 0xFFFF == new & 0xFFFF
+    if oid == oids.INTERVAL:  # the fields are in the upper half, and the precision in the lower one
+        return 0 <= old <= new and old >> 16 == new >> 16
+    return 0 <= old <= new and (oid in _TIMES or oid in (oids.VARCHAR, oids.VARBIT))
