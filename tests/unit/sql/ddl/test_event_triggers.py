@@ -82,6 +82,11 @@ async def test_a_rewrite_keeps_the_rows_that_its_trigger_writes(session: Session
     assert await run(session, "SELECT count(*), min(a) FROM t") == [(1002, 0)]
 
 
+async def test_a_rewrite_for_an_access_method_is_unsupported(session: Session) -> None:
+    await run(session, "CREATE MATERIALIZED VIEW m AS SELECT 1")
+    assert await answer(session, "ALTER MATERIALIZED VIEW m SET ACCESS METHOD heap") == "0A000"
+
+
 async def test_only_a_superuser_can_switch_triggers_off(session: Session) -> None:
     await run_script(session, f"CREATE ROLE ann; ALTER DATABASE shardforge OWNER TO ann; {REFUSING}")
     await run(session, "SET ROLE ann")

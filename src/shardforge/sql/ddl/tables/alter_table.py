@@ -214,7 +214,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
 
 _MATERIALIZED_VIEW_COMMANDS: Final = frozenset(
     {"AT_ChangeOwner", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_SetStorage", "AT_SetRelOptions"}
-    | {"AT_ResetRelOptions", "AT_DropCluster", "AT_ClusterOn", "AT_SetTableSpace"}
+    | {"AT_ResetRelOptions", "AT_DropCluster", "AT_ClusterOn", "AT_SetTableSpace", "AT_SetAccessMethod"}
 )
 
 
