@@ -62,6 +62,9 @@ COMMENT ON EVENT TRIGGER opening IS 'runs first'
 SELECT evtname, evtevent, evtowner = current_user::regrole, evtfoid::regproc, evtenabled, evttags,
   obj_description(oid, 'pg_event_trigger') FROM pg_event_trigger ORDER BY 1
 ---
+SELECT pg_identify_object(3466, oid, 0), to_json(pg_identify_object_as_address(3466, oid, 0))
+  FROM pg_event_trigger ORDER BY evtname
+---
 CREATE VIEW v AS SELECT 1 AS one
 ---
 COMMENT ON VIEW v IS 'a view'

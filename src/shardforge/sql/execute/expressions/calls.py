@@ -11,6 +11,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.effects import IRREVERSIBLE, of_node
 from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.expressions.rows import output_fields
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.execute.expressions import common_forms
@@ -20,6 +21,7 @@ from shardforge.sql.functions.registry import Implementation, implementation
 from shardforge.sql.functions.routines import CallSite, stored_routine, stored_set
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
+from shardforge.sql.types.values import Record
 
 type Comparer = Callable[[EvalContext, Any, Any], Any]
 _STRICT_WITH_CONTEXT: dict[int, Callable[..., Function]] = {
@@ -43,7 +45,16 @@ def implementation_of(
     if found is None:
         types = ", ".join(format_type(oid) for oid in row.proargtypes)
         raise unsupported(f"function {row.proname}({types})")
+    if row.prorettype == oids.RECORD and not row.proretset and (fields := output_fields(row, ())):
+        names, field_types = tuple([field[0] for field in fields]), tuple([field[1] for field in fields])
+        return Implementation(partial(_call_for_record, found.call, field_types, names), found.needs_context)
     return found
+
+
+def _call_for_record(call: Callable[..., Any], types: tuple[int, ...], names: tuple[str, ...], *values: Any) -> Any:
+    """Call a function with OUT parameters. Its result needs the fields' types when it is used as a single value."""
+    result = call(*values)
+    return Record(result, types, names) if type(result) is tuple else result
 
 
 def _call_site(call: tree.Call) -> CallSite:
