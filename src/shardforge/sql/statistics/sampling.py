@@ -8,6 +8,7 @@ depends on the table:
 - Otherwise the key range is bisected recursively into *stretches*, until a stretch has few enough rows to be read as
   one *block*. At each level, only some of the large stretches are divided further, and they are weighted to represent
   the skipped ones. For example, if one in four is divided, each row found in it counts as four.
+- If rows have several megabytes each, the bisection only counts them, and the first few rows are the sample.
 
 A *colocated* table shares its key range with other tables, whose rows are filtered out.
 
@@ -91,6 +92,8 @@ class Sampler:
         self._wanted = min(rows, _VALUES_MAX // len(table.layouts[-1]))
         self._full_scan_max = _FULL_SCAN_FACTOR * rows
         self._block_size = _BLOCK
+        self._huge_rows: list[bytes] = []
+        """The whole sample, if even the smallest bisection would exceed `_BYTES_MAX`. It then only counts rows."""
 
     async def take(self, landmarks: Callable[[], Awaitable[list[bytes]]] | None = None) -> Sample:
         """Take the sample. `landmarks` returns keys spread evenly among the rows, which show where rows are dense."""
@@ -108,6 +111,8 @@ class Sampler:
         if self._owns is not None and _RARE * sum(len(block.rows) for block in blocks) < self._wanted:
             blocks = await self._bisected(spans, 4 * width)
         rows = sum(block.weight * len(block.rows) for block in blocks)
+        if self._huge_rows:
+            return Sample([Block(self._huge_rows, rows / len(self._huge_rows))], float(round(rows)), True)
         block_limit = len(blocks) * self._wanted // max(1, sum(len(block.rows) for block in blocks))
         chosen = _subsample([block.weight for block in blocks], max(_WIDTH_MIN, block_limit), self._random)
         return Sample([blocks[at]._replace(weight=weight) for at, weight in chosen], float(round(rows)), False, ends)
@@ -131,6 +136,8 @@ class Sampler:
                     size += sum([len(value) for _, value in chunk])
                     if done == 1 and (seen > self._full_scan_max or size > 2 * _BYTES_MAX):
                         self._fit_row_size(size // seen)
+                        if size // seen * _WIDTH_MIN > _BYTES_MAX:
+                            self._huge_rows = rows[: max(1, _BYTES_MAX * seen // size)]
                         return None
                     yield_point()
             if size > _BYTES_MAX or (seen >= self._wanted and seen * len(spans) > self._full_scan_max * done):
@@ -220,10 +227,11 @@ class Sampler:
         found: list[list[Pair]] = [[] for _ in spans]
         pending = deque(enumerate(spans))
         while pending:
-            batch = [pending.popleft() for _ in range(min(len(pending), _SPANS_PER_READ))]
+            batch = [pending.popleft() for _ in range(min(len(pending), 1 if self._huge_rows else _SPANS_PER_READ))]
             heads = await self._transaction.spans_many([span for _, span in batch], limit, reverse=reverse)
             for (at, _), head in zip(batch, heads, strict=True):
-                found[at] += head.pairs[: limit - len(found[at])]
+                pairs = head.pairs[: limit - len(found[at])]
+                found[at] += [(key, b"") for key, _ in pairs] if self._huge_rows else pairs
                 if head.rest is not None and len(found[at]) < limit:  # large rows cut the response short
                     pending.append((at, head.rest))
             yield_point()

@@ -84,3 +84,16 @@ def test_skewed_values_are_counted_within_a_factor_of_two(values: int, exponent:
     column: list[Any] = chance.choices(range(values), [(rank + 1) ** -exponent for rank in range(values)], k=150_000)
     estimate = distinct_values([Series(column[:5000], 30.0)], independent=True)
     assert near(estimate, len(Counter(column)), 2)
+
+
+@pytest.mark.parametrize("layout", ["sharding = 'range'", "shard_key = 'id'"])
+async def test_huge_rows_are_counted_without_keeping_them(node: Node, session: Session, layout: str) -> None:
+    await run(session, f"CREATE TABLE files (id int PRIMARY KEY, body text) WITH ({layout})")
+    await run(session, "INSERT INTO files SELECT n, repeat('x', 5000000) FROM generate_series(1, 10) n")
+    table = node.instance.catalog.current("shardforge").table("public", "files")
+    transaction = node.instance.store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
+    sample = await preemptible(Sampler(transaction, table).take())
+    await transaction.rollback()
+    kept = [*sample.ends, *(row for block in sample.blocks for row in block.rows)]
+    assert 0 < sum(map(len, kept)) <= 16 << 20
+    assert Analysis(table, sample).statistics.rows == 10
