@@ -88,7 +88,7 @@ class Clones:
                 return not (node.running and twin.running)
             return not (node.is_starting or twin.is_starting)  # a full disk can make both starts fail
 
-        await _require(one_has_stopped, "both go on")
+        await _require(one_has_stopped, "both continue")
         if twin.running:
             self.takeovers += 1
             await _require(lambda: twin.serves and has_caught_up(twin), "the copy has taken over, but does not serve")

@@ -193,7 +193,7 @@ def every_announcement_is_believed() -> Iterator[None]:
 @pytest.mark.mutant
 def test_a_build_that_believes_every_copy_is_noticed() -> None:
     with every_announcement_is_believed(), patch("shardforge.sim.clones.PROGRESS_SECONDS", 12.0):
-        assert_noticed(by="both go on", minutes=0.05, faults=("clone",))
+        assert_noticed(by="both continue", minutes=0.05, faults=("clone",))
 
 
 @pytest.mark.mutant
