@@ -289,6 +289,8 @@ _CHANGES: Final = (
 _WRITES: Final = {"insert": _INSERT, "update": _UPDATE, "copy": f"{_COPY}\n{{rows}}", "merge": _MERGE}
 _WRITES["upsert"] = f"{_UPSERT} UPDATE SET a = <set:t.id> + 1"
 _DELETE: Final = "DELETE FROM t WHERE <where?id>"
+_AFTER_POLICY: Final = "WHERE 0 * id + <where?id>"
+"""The condition uses a column. Otherwise PostgreSQL may run it before the policy, depending on their costs."""
 _DEFAULT: Final = "ALTER TABLE t ALTER b SET DEFAULT <default:2>"
 _DEFINITIONS: Final = (
     *(_movable(f"default, {kind}", _WRITES[kind], _DEFAULT) for kind in ("insert", "copy", "upsert")),
@@ -334,13 +336,13 @@ _DEFINITIONS: Final = (
         )
         for kind, text, clauses in (
             ("insert", _INSERT, "FOR INSERT WITH CHECK (<check!id>)"),
-            ("update", f"{_UPDATE} WHERE <where?id>", "FOR UPDATE USING (<using?id>) WITH CHECK (<check!id>)"),
-            ("delete", _DELETE, "FOR DELETE USING (<using&t.id>)"),
+            ("update", f"{_UPDATE} {_AFTER_POLICY}", "FOR UPDATE USING (<using?id>) WITH CHECK (<check!id>)"),
+            ("delete", f"DELETE FROM t {_AFTER_POLICY}", "FOR DELETE USING (<using&t.id>)"),
         )
     ),
     Template(
         "policy, select",
-        "SELECT id, <list:id> FROM t WHERE <where?id> LIMIT {limit}",
+        f"SELECT id, <list:id> FROM t {_AFTER_POLICY} LIMIT {{limit}}",
         _policy("USING (<using?id>)"),
         without=(*_OWN_TABLE, "shown"),
     ),

@@ -267,6 +267,12 @@ async def test_no_hidden_row_decides_whether_a_call_without_columns_runs(session
             assert right == await observed(statement.format(guess="'a wrong guess'", call=call)), (statement, call)
 
 
+@pytest.mark.parametrize("relation", ["notes", "own"])
+async def test_a_volatile_call_without_columns_does_not_count_hidden_rows(session: Session, relation: str) -> None:
+    await run(session, f"select id from {relation} where nextval('peeks') > 0")
+    assert await peeks(session) == 30
+
+
 async def test_a_call_without_columns_keeps_indexes_and_partitions(session: Session) -> None:
     await as_owner(
         session,
