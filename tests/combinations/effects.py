@@ -180,7 +180,7 @@ class Case:
         names = [name for name in names if self.size < LARGE or name not in _QUADRATIC]
         related = [name for name in names if EFFECTS[name].family == family]
         name = dice.choice(related if related and dice.chance(85) else names)
-        keys = [key for key in _DISGUISES[name] if key not in template.without]
+        keys = [key for key in _DISGUISES[name] if {key, f"{name}_{key}"}.isdisjoint(template.without)]
         key = dice.choice([key for key in keys if key in _COMMON] if dice.chance(50) else keys)
         self._used.append((name, key))
         return _DISGUISES[name][key][0]

@@ -32,7 +32,7 @@ class Template(NamedTuple):
     is_ordered: bool = True
     """Whether all plans make the calls in one order. If not, it gets only effects that commute."""
     without: tuple[str, ...] = ()
-    """Effects and disguises whose outcome depends on the plan."""
+    """Effects, disguises and `effect_disguise` pairs whose outcome depends on the plan."""
     scales: bool = True
     """Whether its work grows no faster than the tables."""
     needs_block: bool = False
@@ -278,7 +278,9 @@ _CHANGES: Final = (
     Template("with insert", f"WITH q (i, v) AS ({_INSERT} {_RETURNING}) SELECT i, v, <above:i> FROM q"),
     Template("unread with", f"WITH q AS ({_UPDATE} WHERE <where?id>) SELECT id, <above:id> FROM u"),
     _movable("with before update", f"WITH q AS (SELECT <inner:1> AS v) {_UPDATE} + v FROM q"),
-    Template("copy where", f"{_COPY} WHERE <where?id>\n{{rows}}"),
+    # PostgreSQL's COPY buffers its rows unless WHERE is declared volatile. Which of them a volatile reader behind a
+    # STABLE function sees therefore depends on the size of the buffer.
+    Template("copy where", f"{_COPY} WHERE <where?id>\n{{rows}}", without=("total_stable", "highest_stable")),
     Template(
         "through a view",
         f"UPDATE v SET a = <set:id> + 1 {_RETURNING}",
