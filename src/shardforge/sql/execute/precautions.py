@@ -113,19 +113,38 @@ def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
     The body of an inlined function can appear in several steps.
     """
     for node in plan:
-        if isinstance(node, nodes.Insert):
-            steps: tuple[Any, ...] = node.statement.defaults, node.statement.conflict
-        elif isinstance(node, nodes.Update):
-            steps = (node.statement.assignments,)
-        else:
-            steps = () if isinstance(node, nodes.Delete | nodes.Merge) else (node,)
         if isinstance(node, nodes.Modification):
-            steps += (node.change.checks, node.change.domains), node.statement.returning_expressions
-        for step in steps:
-            parts = list(walk.nodes(step))
+            for step in _steps_of(node):
+                yield from _stages(nodes.all_below(step)) if isinstance(step, nodes.Node) else [list(walk.nodes(step))]
+        elif not isinstance(node, nodes.Merge):
+            parts = list(walk.nodes(node))
             counts = Counter(map(id, parts))
-            counts.subtract(map(id, walk.nodes(nodes.children(node)) if step is node else ()))
+            counts.subtract(map(id, walk.nodes(nodes.children(node))))
             yield [part for part in parts if counts[id(part)] > 0]
+
+
+def _steps_of(node: nodes.Modification) -> list[Any]:
+    """Return what a modification evaluates for the rows of its source: each step's expressions, or its plan."""
+    changes = node.change.with_partitions()
+    steps: list[Any] = [[change.checks for change in changes], [change.domains for change in changes]]
+    steps.append(node.statement.returning_expressions if node.returning is None else node.returning)
+    if isinstance(node, nodes.Insert):
+        steps.append(node.statement.defaults)
+    elif isinstance(node, nodes.Update):
+        steps.append(node.statement.assignments)
+    return steps + [values.expressions if values.plan is None else values.plan for values in _row_values(node)]
+
+
+def _row_values(node: nodes.Modification) -> list[nodes.RowValues]:
+    """Return the expressions of a modification's policies, check options and ON CONFLICT clause."""
+    tests = [node.met]
+    values: list[nodes.RowValues | None] = []
+    if not isinstance(node, nodes.Delete):
+        tests += [node.tests, node.options]
+    if isinstance(node, nodes.Insert):
+        tests += [node.visible, node.updated]
+        values += [node.where, node.assigned]
+    return [one for one in values if one is not None] + [one.values for one in tests if one is not None]
 
 
 def _may_change_keys(update: nodes.Update) -> bool:
@@ -148,12 +167,8 @@ def _below_outputs(node: nodes.Node) -> nodes.Node:
 
 def _modification_precautions(change: nodes.Modification, *, locks: bool, singly: bool) -> tuple[bool, bool]:
     """Return (hides_own_writes, needs_savepoint). `locks` is true if the source has a locking clause."""
-    late_plans = [change.returning]
-    if not isinstance(change, nodes.Delete):
-        late_plans += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
+    late_plans = [change.returning, *(values.plan for values in _row_values(change))]
     if isinstance(change, nodes.Insert):
-        late_plans += [values.plan for values in (change.where, change.assigned) if values is not None]
-        late_plans += [tests.values.plan for tests in (change.visible, change.met, change.updated) if tests is not None]
         needs_savepoint = locks and (singly or bool(summary(change.source) & _UNDONE))
     else:
         # Functions in the condition run before rows are locked, and a lazy source is read after rows are written.

@@ -129,6 +129,13 @@ class TableChange:
         domains = tuple((attnum, passing_nulls(one, by_attnum.get(attnum, NOWHERE))) for attnum, one in self.domains)
         return replace(self, domains=domains, null_paths=paths, conflict_null_paths=on_conflict)
 
+    def with_partitions(self) -> list[TableChange]:
+        """Return this change and those of the planned partitions at every level."""
+        found = [self]
+        for change in found:
+            found += () if change.partitions is None else change.partitions.changes.values()
+        return found
+
     def effects(self) -> Effects:
         """Summarize the side effects of the checks and trigger conditions of the table and its planned partitions."""
         found = self.trigger_conditions | summary((self.checks, self.domains))

@@ -69,13 +69,16 @@ async def test_only_a_function_with_effects_costs_a_statement_its_batches(one: S
         ("insert into job select nextval('ticket') from generate_series(1, 9) returning nextval('other')", False),
         ("insert into job select nextval('ticket') from generate_series(1, 9) returning nextval('ticket')", True),
         ("insert into job select nextval('ticket') from generate_series(1, 9) returning lastval()", True),
+        ("insert into checked select nextval('other') from generate_series(1, 9)", False),
+        ("insert into checked select nextval('ticket') from generate_series(1, 9)", True),
         ("update job set n = random() * 9 returning pg_notify('jobs', now()::text)", False),
     ],
 )
 async def test_built_in_effects_keep_batches_unless_their_order_shows(
     one: Session, statement: str, singly: bool
 ) -> None:
-    await run_each(one, *JOBS, "create sequence other")
+    view = "create view checked as select * from job where nextval('ticket') > 0 with check option"
+    await run_each(one, *JOBS, "create sequence other", view)
     assert one.prepare(statement).executable.precautions.singly == singly
 
 
