@@ -8,7 +8,7 @@ depends on the table:
 - Otherwise the key range is bisected recursively into *stretches*, until a stretch has few enough rows to be read as
   one *block*. At each level, only some of the large stretches are divided further, and they are weighted to represent
   the skipped ones. For example, if one in four is divided, each row found in it counts as four.
-- If rows have several megabytes each, the bisection only counts them, and the first few rows are the sample.
+- The bisection only counts *huge* rows, of several megabytes. If most rows are huge, the first few are the sample.
 
 A *colocated* table shares its key range with other tables, whose rows are filtered out.
 
@@ -42,6 +42,8 @@ _BYTES_MAX: Final = 16 << 20
 _BLOCK: Final = 32
 """The maximum rows per block. The mean is about three quarters of this."""
 _WIDTH_MIN: Final = 8
+_HUGE: Final = _BYTES_MAX // _WIDTH_MIN
+"""The row size at which even the smallest bisection would exceed `_BYTES_MAX`."""
 _SPANS_PER_READ: Final = 32
 _RARE: Final = 8
 """A colocated table is resampled with four times as many stretches if it yields under 1/_RARE of the desired rows."""
@@ -93,7 +95,7 @@ class Sampler:
         self._full_scan_max = _FULL_SCAN_FACTOR * rows
         self._block_size = _BLOCK
         self._huge_rows: list[bytes] = []
-        """The whole sample, if even the smallest bisection would exceed `_BYTES_MAX`. It then only counts rows."""
+        """The first rows, if they are huge on average. `_read` then replaces each huge row by an empty one."""
 
     async def take(self, landmarks: Callable[[], Awaitable[list[bytes]]] | None = None) -> Sample:
         """Take the sample. `landmarks` returns keys spread evenly among the rows, which show where rows are dense."""
@@ -112,7 +114,11 @@ class Sampler:
             blocks = await self._bisected(spans, 4 * width)
         rows = sum(block.weight * len(block.rows) for block in blocks)
         if self._huge_rows:
-            return Sample([Block(self._huge_rows, rows / len(self._huge_rows))], float(round(rows)), True)
+            blocks = [Block(kept, block.weight) for block in blocks if (kept := [row for row in block.rows if row])]
+            ends = ends if all(ends) else ()
+            if 2 * sum(block.weight * len(block.rows) for block in blocks) <= rows:
+                rows = max(rows, len(self._huge_rows))  # bisection can miss all rows of a sparse colocated table
+                return Sample([Block(self._huge_rows, rows / len(self._huge_rows))], float(round(rows)), True)
         block_limit = len(blocks) * self._wanted // max(1, sum(len(block.rows) for block in blocks))
         chosen = _subsample([block.weight for block in blocks], max(_WIDTH_MIN, block_limit), self._random)
         return Sample([blocks[at]._replace(weight=weight) for at, weight in chosen], float(round(rows)), False, ends)
@@ -136,7 +142,7 @@ class Sampler:
                     size += sum([len(value) for _, value in chunk])
                     if done == 1 and (seen > self._full_scan_max or size > 2 * _BYTES_MAX):
                         self._fit_row_size(size // seen)
-                        if size // seen * _WIDTH_MIN > _BYTES_MAX:
+                        if size // seen > _HUGE:
                             self._huge_rows = rows[: max(1, _BYTES_MAX * seen // size)]
                         return None
                     yield_point()
@@ -231,7 +237,9 @@ class Sampler:
             heads = await self._transaction.spans_many([span for _, span in batch], limit, reverse=reverse)
             for (at, _), head in zip(batch, heads, strict=True):
                 pairs = head.pairs[: limit - len(found[at])]
-                found[at] += [(key, b"") for key, _ in pairs] if self._huge_rows else pairs
+                found[at] += (
+                    [(key, b"" if len(row) > _HUGE else row) for key, row in pairs] if self._huge_rows else pairs
+                )
                 if head.rest is not None and len(found[at]) < limit:  # large rows cut the response short
                     pending.append((at, head.rest))
             yield_point()

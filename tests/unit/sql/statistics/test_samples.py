@@ -97,3 +97,20 @@ async def test_huge_rows_are_counted_without_keeping_them(node: Node, session: S
     kept = [*sample.ends, *(row for block in sample.blocks for row in block.rows)]
     assert 0 < sum(map(len, kept)) <= 16 << 20
     assert Analysis(table, sample).statistics.rows == 10
+
+
+async def test_huge_rows_that_are_rare_in_a_shared_key_range_are_analyzed(session: Session) -> None:
+    await run(session, "CREATE TABLE owners (id int PRIMARY KEY) WITH (shard_key = 'id')")
+    await run(session, "CREATE TABLE files (id int PRIMARY KEY, body text) WITH (shard_key = 'id')")
+    await run(session, "INSERT INTO owners SELECT n FROM generate_series(1, 20000) n")
+    await run(session, "INSERT INTO files SELECT n * 2000, repeat('x', 5000000) FROM generate_series(1, 8) n")
+    await run(session, "ANALYZE files")
+    assert await run(session, "SELECT reltuples > 0 FROM pg_class WHERE relname = 'files'") == [(True,)]
+
+
+async def test_a_few_huge_rows_at_the_start_do_not_represent_the_table(session: Session) -> None:
+    await run(session, "CREATE TABLE files (id int PRIMARY KEY, kind int, body text) WITH (sharding = 'range')")
+    await run(session, "INSERT INTO files SELECT n, NULL, repeat('x', 5000000) FROM generate_series(1, 8) n")
+    await run(session, "INSERT INTO files SELECT n, n % 100, 'y' FROM generate_series(9, 2000) n")
+    await run(session, "ANALYZE files")
+    assert await run(session, "SELECT null_frac FROM pg_stats WHERE attname = 'kind'") == [(0,)]
