@@ -10,7 +10,7 @@ import os
 from typing import Any
 
 import psycopg
-from psycopg.conninfo import make_conninfo
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from shardforge.config.private_secrets import is_private_secret
 from shardforge.config.values import is_loopback
@@ -30,6 +30,9 @@ def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]
     given = _effective_options(dsn, options)
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)
     hosts = given.get("hostaddr", given.get("host", "")).split(",")
+    if "service" in given:  # psycopg also resolves the host, and ignores the service file
+        resolved = conninfo_to_dict(dsn, host=options.get("host")).get("host", os.getenv("PGHOST"))
+        hosts += str(resolved).split(",") if resolved else []
     is_local_secret = is_private_secret(given.get("password", "")) and all(map(is_loopback, hosts))
     is_safe = given.get("sslmode") in protected or is_local_secret
     if is_safe or "require_auth" in given:
@@ -47,6 +50,6 @@ def _effective_options(dsn: str, options: dict[str, Any]) -> dict[str, str]:
     probe |= {"port": "none", "passfile": f"{os.devnull}/none"}
     connection = psycopg.pq.PGconn.connect_start(make_conninfo(dsn, **probe).encode())
     try:
-        return {one.keyword.decode(): one.val.decode() for one in connection.info if one.val}
+        return {one.keyword.decode(): one.val.decode(errors="replace") for one in connection.info if one.val}
     finally:
         connection.finish()

@@ -210,3 +210,17 @@ def test_spans_and_the_images_health_check_ignore_the_environments_proxy(web):
     check = re.search(r'"python3", "-c", "(.*/readyz.*)"', dockerfile)[1]
     subprocess.run([sys.executable, "-c", check.replace("8432", str(port))], check=True, timeout=60)
     assert targets == ["/v1/traces", "/readyz"]
+
+
+def test_a_service_file_does_not_hide_the_host_that_psycopg_resolves(tmp_path, monkeypatch):
+    (tmp_path / "services").write_text("[local]\nhost=127.0.0.1\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGHOST", "elsewhere.invalid")
+    assert libpq.restriction("service=local", is_foreign=False, password=new_secret())
+    assert not libpq.restriction("service=local host=127.0.0.1", is_foreign=False, password=new_secret())
+
+
+def test_a_service_file_need_not_be_utf_8(tmp_path, monkeypatch):
+    (tmp_path / "services").write_bytes(b"[old]\npassword=caf\xe9\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    assert libpq.restriction("service=old", is_foreign=True) == {"require_auth": "!password"}
