@@ -104,7 +104,20 @@ def _order_is_observable(plan: list[nodes.Node], changes: list[nodes.Modificatio
     made = found & effects.CHANGES
     if any(has_before(node.change.table, _OPERATIONS[type(node)]) for node in changes):
         made |= _TRIGGER_EFFECTS
+    if found & effects.SEQUENCE and any(_shares_sequence_with_trigger(node, plan) for node in changes):
+        return True
     return bool(made & effects.seen_by(found)) or (bool(found & effects.CHANGES) and effects.conflict(_stages(plan)))
+
+
+def _shares_sequence_with_trigger(node: nodes.Modification, plan: list[nodes.Node]) -> bool:
+    """Whether a trigger may use a sequence that the plan advances for a whole batch. Its sequences are unknown.
+
+    A BEFORE trigger already alternates with the defaults and assignments of each row, but not with the row's source.
+    """
+    if any(change.trigger_conditions & effects.SEQUENCE for change in node.change.with_partitions()):
+        return True
+    sources = [one for one in plan if not isinstance(one, nodes.Modification | nodes.Merge | nodes.With)]
+    return has_before(node.change.table, _OPERATIONS[type(node)]) and bool(summary(sources) & effects.SEQUENCE)
 
 
 def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
