@@ -32,7 +32,7 @@ class Template(NamedTuple):
     is_ordered: bool = True
     """Whether all plans make the calls in one order. If not, it gets only effects that commute."""
     without: tuple[str, ...] = ()
-    """Effects and disguises whose outcome depends on the plan."""
+    """Effects, disguises and `effect_disguise` pairs whose outcome depends on the plan."""
     scales: bool = True
     """Whether its work grows no faster than the tables."""
     needs_block: bool = False
@@ -278,7 +278,9 @@ _CHANGES: Final = (
     Template("with insert", f"WITH q (i, v) AS ({_INSERT} {_RETURNING}) SELECT i, v, <above:i> FROM q"),
     Template("unread with", f"WITH q AS ({_UPDATE} WHERE <where?id>) SELECT id, <above:id> FROM u"),
     _movable("with before update", f"WITH q AS (SELECT <inner:1> AS v) {_UPDATE} + v FROM q"),
-    Template("copy where", f"{_COPY} WHERE <where?id>\n{{rows}}"),
+    # PostgreSQL's COPY buffers its rows unless WHERE is declared volatile. Which of them a volatile reader behind a
+    # STABLE function sees therefore depends on the size of the buffer.
+    Template("copy where", f"{_COPY} WHERE <where?id>\n{{rows}}", without=("total_stable", "highest_stable")),
     Template(
         "through a view",
         f"UPDATE v SET a = <set:id> + 1 {_RETURNING}",
@@ -289,6 +291,8 @@ _CHANGES: Final = (
 _WRITES: Final = {"insert": _INSERT, "update": _UPDATE, "copy": f"{_COPY}\n{{rows}}", "merge": _MERGE}
 _WRITES["upsert"] = f"{_UPSERT} UPDATE SET a = <set:t.id> + 1"
 _DELETE: Final = "DELETE FROM t WHERE <where?id>"
+_AFTER_POLICY: Final = "WHERE 0 * id + <where?id>"
+"""The condition uses a column. Otherwise PostgreSQL may run it before the policy, depending on their costs."""
 _DEFAULT: Final = "ALTER TABLE t ALTER b SET DEFAULT <default:2>"
 _DEFINITIONS: Final = (
     *(_movable(f"default, {kind}", _WRITES[kind], _DEFAULT) for kind in ("insert", "copy", "upsert")),
@@ -334,13 +338,13 @@ _DEFINITIONS: Final = (
         )
         for kind, text, clauses in (
             ("insert", _INSERT, "FOR INSERT WITH CHECK (<check!id>)"),
-            ("update", f"{_UPDATE} WHERE <where?id>", "FOR UPDATE USING (<using?id>) WITH CHECK (<check!id>)"),
-            ("delete", _DELETE, "FOR DELETE USING (<using&t.id>)"),
+            ("update", f"{_UPDATE} {_AFTER_POLICY}", "FOR UPDATE USING (<using?id>) WITH CHECK (<check!id>)"),
+            ("delete", f"DELETE FROM t {_AFTER_POLICY}", "FOR DELETE USING (<using&t.id>)"),
         )
     ),
     Template(
         "policy, select",
-        "SELECT id, <list:id> FROM t WHERE <where?id> LIMIT {limit}",
+        f"SELECT id, <list:id> FROM t {_AFTER_POLICY} LIMIT {{limit}}",
         _policy("USING (<using?id>)"),
         without=(*_OWN_TABLE, "shown"),
     ),
