@@ -7,13 +7,11 @@ from collections.abc import Sequence
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Schema
 from shardforge.sql.catalog.kinds import KIND_OF
-from shardforge.sql.catalog.named_objects import (
-    NamedObject,
-)
+from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.names import schema_for_new, split_name
+from shardforge.sql.ddl.names import lookup_name, schema_for_new, split_name
 
 
 def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
@@ -25,9 +23,15 @@ def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
     return schema, name
 
 
+def find_named[Kind: NamedObject](ddl: Ddl, kind: type[Kind], names: Sequence[str]) -> Kind:
+    """Resolve a dotted name, which for an operator class or family follows the access method. Raises: 42704, 42501."""
+    lookup_name(ddl, names[1:] if kind in (OperatorClass, OperatorFamily) else names)
+    return object_named(ddl.catalog, kind, names, ddl.search_path)
+
+
 async def altered_object[Kind: NamedObject](ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Kind:
     """Resolve and lock the target of an ALTER. Raises: 42704; 0A000 for a built-in object."""
-    found = object_named(ddl.catalog, kind, names, ddl.search_path)
+    found = find_named(ddl, kind, names)
     if found.id < FIRST_USER_OID:
         raise unsupported(f"changing a {KIND_OF[kind]} provided by the database system or an extension")
     return await ddl.lock_type(found, TableLockMode.ACCESS_EXCLUSIVE)
@@ -38,9 +42,9 @@ def optional_object[Kind: NamedObject](
 ) -> Kind | None:
     """Resolve an object. With `missing_ok`, a missing one yields a notice and None. Raises: 42704, 3F000."""
     try:
-        return object_named(ddl.catalog, kind, names, ddl.search_path)
+        return find_named(ddl, kind, names)
     except QueryError as error:
         if not missing_ok or error.sqlstate not in ("42704", "3F000"):
             raise
-        ddl.notice(f"{error.message}, skipping")
+        ddl.notice(f'{KIND_OF[kind]} "{".".join(names)}" does not exist, skipping')
         return None

@@ -56,6 +56,20 @@ def split_name(ddl: Ddl, names: Sequence[str]) -> tuple[str | None, str]:
     return names[0], names[1]
 
 
+def require_schema_usage(ddl: Ddl, schema_name: str | None) -> None:
+    """Raise 42501 unless the user may look up objects in a schema. The search path has only such schemas."""
+    schema = None if schema_name is None else ddl.catalog.schema_by_name(schema_name)
+    if ddl.ctx.access is not None and schema is not None and schema.name not in ddl.search_path:
+        ddl.ctx.access.require(schema, "U")
+
+
+def lookup_name(ddl: Ddl, names: Sequence[str]) -> tuple[str | None, str]:
+    """Like `split_name`, for an existing object. Unlike creating an object, finding it requires USAGE on its schema."""
+    schema, name = split_name(ddl, names)
+    require_schema_usage(ddl, schema)
+    return schema, name
+
+
 def range_name(ddl: Ddl, node: Node) -> tuple[str | None, str]:
     """Split a RangeVar into (schema or None, name)."""
     catalog = node.get("catalogname")
@@ -66,9 +80,9 @@ def range_name(ddl: Ddl, node: Node) -> tuple[str | None, str]:
 
 
 def range_var(catalog: CatalogSnapshot, table: Table) -> Node:
-    """Build a schema-qualified RangeVar for a table and its descendants."""
+    """Build a RangeVar for a table and its descendants. The user did not name the table, and so needs no USAGE."""
     schema, name = catalog.qualified_name(table)
-    return {"schemaname": schema, "relname": name, "inh": True}
+    return {"schemaname": schema, "relname": name, "inh": True, "generated": True}
 
 
 def shown(schema: str | None, name: str) -> str:
@@ -82,14 +96,29 @@ def position_of(node: Node) -> int:
 
 
 def find(ddl: Ddl, node: Node) -> Relation | None:
-    """Resolve a RangeVar to a relation, or None."""
+    """Resolve a RangeVar to a relation. Returns None if the relation or its schema is missing. Raises: 42501."""
     schema, name = range_name(ddl, node)
+    if schema is not None and not ddl.catalog.has_schema(schema, ddl.search_path):
+        return None
+    if "generated" not in node:
+        require_schema_usage(ddl, schema)
     return ddl.catalog.relation(schema, name, ddl.search_path)
 
 
 def missing(ddl: Ddl, node: Node, word: str = "relation") -> QueryError:
     """Build the error for a RangeVar that does not resolve."""
-    return QueryError(f'{word} "{shown(*range_name(ddl, node))}" does not exist', "42P01")
+    schema, name = range_name(ddl, node)
+    if schema is not None and not ddl.catalog.has_schema(schema, ddl.search_path):
+        return QueryError(f'schema "{schema}" does not exist', "3F000")
+    return QueryError(f'{word} "{shown(schema, name)}" does not exist', "42P01")
+
+
+def find_unless_skipped(ddl: Ddl, node: Node, *, missing_ok: bool) -> Relation | None:
+    """Resolve the RangeVar of an ALTER. With IF EXISTS, a missing relation or schema yields a notice and None."""
+    found = find(ddl, node) if missing_ok else find_existing(ddl, node)
+    if found is None:
+        ddl.notice(f'relation "{node["relname"]}" does not exist, skipping')
+    return found
 
 
 def find_existing(ddl: Ddl, node: Node) -> Relation:
@@ -110,7 +139,7 @@ def find_user_relation(ddl: Ddl, node: Node) -> StoredRelation | IndexRelation:
 
 def find_dotted(ddl: Ddl, names: Sequence[str]) -> Relation:
     """Resolve the dotted name of a relation. Raises: 42P01."""
-    schema, name = split_name(ddl, names)
+    schema, name = lookup_name(ddl, names)
     found = ddl.catalog.relation(schema, name, ddl.search_path)
     if found is None:
         raise QueryError(f'relation "{shown(schema, name)}" does not exist', "42P01")

@@ -22,11 +22,8 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import (
     checked_name,
     creation_schema,
-    find,
     find_dotted,
-    missing,
-    range_name,
-    shown,
+    find_unless_skipped,
     strings,
     wrong_kind_error,
 )
@@ -95,13 +92,8 @@ def _owner(ddl: Ddl, sequence: Sequence, node: Node) -> tuple[int, int] | None:
 
 def find_sequence(ddl: Ddl, node: Node, *, missing_ok: bool = False) -> Sequence | None:
     """Resolve a RangeVar to a sequence. Raises: 42P01, 42809."""
-    found = find(ddl, node)
-    if found is None:
-        if not missing_ok:
-            raise missing(ddl, node)
-        ddl.notice(f'relation "{shown(*range_name(ddl, node))}" does not exist, skipping')
-        return None
-    if not isinstance(found, Sequence):
+    found = find_unless_skipped(ddl, node, missing_ok=missing_ok)
+    if found is not None and not isinstance(found, Sequence):
         raise wrong_kind_error(found, "sequence")
     return found
 

@@ -13,7 +13,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.typenames import WrittenType, domain_base_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import position_of, shown, split_name, strings
+from shardforge.sql.ddl.names import lookup_name, position_of, shown, strings
 from shardforge.sql.types.registry import (
     array_of,
     find_type,
@@ -87,7 +87,7 @@ def type_name(ddl: Ddl, node: Node) -> WrittenType:
         raise unsupported("%TYPE", position=position_of(node))
     if "typeOid" in node:
         return WrittenType(int(node["typeOid"]), int(node.get("typemod", -1)))
-    schema, name = split_name(ddl, strings(node["names"]))
+    schema, name = lookup_name(ddl, strings(node["names"]))
     if schema is not None and schema != "pg_catalog":
         ddl.catalog.schema_for_lookup(schema, ddl.search_path)
         found = None

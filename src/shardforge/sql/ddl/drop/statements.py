@@ -15,7 +15,14 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.if_exists import drop_absent
 from shardforge.sql.ddl.drop.removal import drop_objects
-from shardforge.sql.ddl.names import is_of_kind, shown, split_name, sql_words, system_catalog_error, wrong_kind_error
+from shardforge.sql.ddl.names import (
+    is_of_kind,
+    lookup_name,
+    shown,
+    sql_words,
+    system_catalog_error,
+    wrong_kind_error,
+)
 from shardforge.sql.ddl.objects.lookup import find_object, name_parts, require_owner
 from shardforge.sql.ddl.routines.functions import find_routine
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -83,9 +90,11 @@ def _find(ddl: Ddl, kind: ObjectKind, item: Node, *, missing_ok: bool) -> Addres
             hint = "Use DROP AGGREGATE to drop aggregate functions."
             raise QueryError(f'"{routine.name}" is an aggregate function', "42809", hint=hint)
         return None if routine is None else address_of(routine)
+    if kind.catalog == kinds.OPERATOR and missing_ok and (qualifier := name_parts(item)[-2:-1]):
+        ddl.catalog.schema_for_lookup(qualifier[0], ddl.search_path)  # the notice names a missing schema
     if kind.catalog != kinds.CLASS:
         return find_object(ddl, kind.syntax, item)
-    schema, name = split_name(ddl, name_parts(item))
+    schema, name = lookup_name(ddl, name_parts(item))
     is_absent = schema == "pg_temp" and not ddl.catalog.has_schema(schema, ddl.search_path)
     found = None if is_absent else ddl.catalog.relation(schema, name, ddl.search_path)
     if found is None:

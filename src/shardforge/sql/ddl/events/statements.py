@@ -9,7 +9,7 @@ from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.events.tags import DROP, END, REWRITE, START, check_tag
 from shardforge.sql.ddl.named_objects import altered_object
-from shardforge.sql.ddl.names import checked_name, split_name, strings
+from shardforge.sql.ddl.names import checked_name, lookup_name, strings
 from shardforge.sql.ddl.routines.functions import builtin_functions, candidates
 from shardforge.sql.types import oids
 
@@ -50,7 +50,7 @@ def _tags(ddl: Ddl, event: str, filters: list[Node]) -> tuple[str, ...] | None:
 def _function(ddl: Ddl, name: list[Node]) -> Routine:
     """Resolve the trigger's function, which takes no arguments. Raises: 42883, 42P17, 0A000."""
     names = strings(name)
-    found = next((one for one in candidates(ddl, *split_name(ddl, names)) if not inputs(one)), None)
+    found = next((one for one in candidates(ddl, *lookup_name(ddl, names)) if not inputs(one)), None)
     if found is None and not builtin_functions(ddl, {"objname": name}):
         raise QueryError(f"function {'.'.join(names)}() does not exist", "42883")
     if found is None or found.result_type != oids.EVENT_TRIGGER:

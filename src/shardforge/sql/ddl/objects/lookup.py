@@ -32,19 +32,17 @@ from shardforge.sql.catalog.kinds import (
     declared_kind,
 )
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.extensions.installing import find_extension
+from shardforge.sql.ddl.named_objects import find_named
 from shardforge.sql.ddl.names import (
     database_named,
-    find,
     find_dotted,
+    find_unless_skipped,
     is_of_kind,
-    range_name,
-    shown,
     sql_words,
     strings,
     system_catalog_error,
@@ -96,7 +94,7 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
                 raise wrong_kind_error(relation, kind.word)
             return address_of(relation)
         case kinds.NAMESPACE:
-            return address_of(ddl.catalog.schema_for_lookup(names[0], ddl.search_path))
+            return address_of(ddl.catalog.schema_for_lookup(names[0]))  # pg_temp is an alias only as a qualifier
         case kinds.DATABASE:
             return address_of(database_named(ddl, names[0]))
         case kinds.AUTHID:
@@ -108,15 +106,13 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
             raise QueryError("column name must be qualified", "42601")
         return find_part(ddl, kind, find_dotted(ddl, names[:-1]), names[-1])
     struct: Any = kind.struct
-    return address_of(object_named(ddl.catalog, struct, names, ddl.search_path))
+    return address_of(find_named(ddl, struct, names))
 
 
 def find_altered(ddl: Ddl, node: Node, kind: str) -> StoredRelation | IndexRelation | None:
     """Resolve the target relation of an ALTER. With IF EXISTS, a missing one yields a notice and None."""
-    found = find(ddl, node["relation"])
+    found = find_unless_skipped(ddl, node["relation"], missing_ok=bool(node.get("missing_ok")))
     if found is None:
-        text = f'relation "{shown(*range_name(ddl, node["relation"]))}" does not exist'
-        ddl.skip_missing(text, "42P01", missing_ok=bool(node.get("missing_ok")))
         return None
     if not isinstance(found, (Table, View, Sequence, IndexRelation)):
         raise system_catalog_error(found)

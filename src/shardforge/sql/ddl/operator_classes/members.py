@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
-from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.routines import operator_row
 from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import split_name, strings
+from shardforge.sql.ddl.named_objects import find_named
+from shardforge.sql.ddl.names import lookup_name, strings
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
@@ -116,7 +116,7 @@ async def _operator(ddl: Ddl, method: str, item: Node, class_type: int) -> Famil
     left, right = [member_type(ddl, one["TypeName"]) for one in given] or (class_type, class_type)
     row, sort_family = _operator_named(ddl, strings(item["name"]["objname"]), left, right), 0
     if "order_family" in item:
-        order = object_named(ddl.catalog, OperatorFamily, ["btree", *strings(item["order_family"])], ddl.search_path)
+        order = find_named(ddl, OperatorFamily, ["btree", *strings(item["order_family"])])
         if not METHODS[method].has_distances:
             raise QueryError(f'access method "{method}" does not support ordering operators', "42P17")
         sort_family = order.id
@@ -159,7 +159,7 @@ def _check_signature(expected: _Signature, row: pgdata.ProcRow, types: tuple[int
 
 def _places(ddl: Ddl, names: list[str]) -> Iterator[tuple[int, frozenset[str]]]:
     """Yield the schemas to search for a name, each with the sources of its built-in functions and operators."""
-    catalog, path, (written, _) = ddl.catalog, ddl.search_path, split_name(ddl, names)
+    catalog, path, (written, _) = ddl.catalog, ddl.search_path, lookup_name(ddl, names)
     on_path = map(catalog.schema_by_name, path if "pg_catalog" in path else ("pg_catalog", *path))
     for schema in filter(None, on_path) if written is None else [catalog.schema_for_lookup(written, path)]:
         if not schema.temporary_session:

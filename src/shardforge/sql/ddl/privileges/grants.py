@@ -35,7 +35,7 @@ from shardforge.sql.catalog.privileges import (
 from shardforge.sql.catalog.routines import extension_function, functions_of, with_functions
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import database_named, find_existing, sql_words, strings
+from shardforge.sql.ddl.names import database_named, find_existing, require_schema_usage, sql_words, strings
 from shardforge.sql.ddl.privileges.acl import Change, changed
 from shardforge.sql.ddl.routines.functions import altered_routine, builtin_functions
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
@@ -170,6 +170,7 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
     kind = node["objtype"]
     if node.get("targtype") == "ACL_TARGET_ALL_IN_SCHEMA":
         for name in strings(node["objects"]):
+            require_schema_usage(ddl, name)
             yield from _objects_in_schema(ddl, ddl.catalog.schema_for_lookup(name, ddl.search_path).id, kind)
         return
     for item in node["objects"]:

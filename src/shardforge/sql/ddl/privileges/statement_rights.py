@@ -15,7 +15,7 @@ from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import CHECKPOINT
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import find, strings
+from shardforge.sql.ddl.names import find
 
 _OWNERS: Final = {
     "AlterPolicyStmt": "table",
@@ -47,12 +47,6 @@ def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
     elif name == "TruncateStmt":
         for item in node["relations"]:
             _require_rights(ddl, access, item["RangeVar"], "D")
-    elif name == "DropStmt" and node["removeType"] == "OBJECT_TRIGGER":
-        for item in node["objects"]:
-            *qualifier, table, _ = strings(item["List"]["items"])
-            found = find(ddl, {"relname": table, **({"schemaname": qualifier[-1]} if qualifier else {})})
-            if isinstance(found, (Table, View)) and not access.owns(found):
-                raise QueryError(f"must be owner of relation {found.name}", "42501")
     elif name == "CheckPointStmt" and CHECKPOINT not in access.roles:
         raise QueryError("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT", "42501")
 

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Aggregate, Parameter
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
-from shardforge.sql.ddl.names import checked_name, schema_or_temporary, split_name, strings
+from shardforge.sql.ddl.names import checked_name, lookup_name, schema_or_temporary, split_name, strings
 from shardforge.sql.ddl.routines.functions import parameters_of, put_routine, type_of, written_type
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.pgdata import ProcRow
@@ -112,6 +112,7 @@ def _parameters(ddl: Ddl, node: Node, given: dict[str, Any]) -> tuple[Parameter,
 def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
     """Find the function that accepts these types without conversion, and its result type. Raises: 42883, 42804."""
     names = strings(node["TypeName"]["names"]) if "TypeName" in node else [node["String"]["sval"]]
+    lookup_name(ddl, names)
     scope = Scope(Shared(environment(ddl)))
     arguments = Arguments([Param(place, oid) for place, oid in enumerate(types)], [None] * len(types), variadic=True)
     found = find_function(scope, names, tuple(types), arguments, -1)

@@ -29,6 +29,7 @@ from shardforge.sql.ddl.expressions import environment, require_schemas, stores_
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import (
     checked_name,
+    lookup_name,
     schema_or_temporary,
     split_name,
     sql_words,
@@ -79,6 +80,7 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
         found = Types(environment(ddl), ()).column_type(names)
         ddl.notice(f"type reference {'.'.join(names)}%TYPE converted to {format_type(found.oid)}")
         return WrittenType(found.oid, found.typmod, found.domain)
+    lookup_name(ddl, strings(node["names"]))
     return resolve_type_name(plain, environment(ddl))
 
 
@@ -375,7 +377,9 @@ def candidates(ddl: Ddl, schema: str | None, name: str) -> Iterator[Routine]:
 def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False) -> Routine | None:
     """Resolve an ObjectWithArgs node to a routine. Raises: 42883, 42725, 42809."""
     names = strings(target["objname"])
-    schema, name = split_name(ddl, names)
+    schema, name = lookup_name(ddl, names)
+    if schema is not None:
+        ddl.catalog.schema_for_lookup(schema, ddl.search_path)
     word = sql_words(kind).lower()
     found = list(candidates(ddl, schema, name))
     if target.get("args_unspecified"):

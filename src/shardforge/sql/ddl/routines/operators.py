@@ -19,7 +19,7 @@ from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known, inputs
 from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import shown, split_name, sql_words, strings
+from shardforge.sql.ddl.names import lookup_name, shown, split_name, sql_words, strings
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
@@ -110,7 +110,7 @@ def _named(ddl: Ddl, name: str) -> list[tuple[Known, Operator]]:
 
 
 def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
-    schema_name, name = split_name(ddl, names)
+    schema_name, name = lookup_name(ddl, names)
     for entry in ddl.search_path if schema_name is None else (schema_name,):
         schema = ddl.catalog.schema_by_name(entry)
         for known in ddl.catalog.routines.named(name):
@@ -127,7 +127,7 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
 
 def find_operator(ddl: Ddl, target: Node) -> Operator:
     """Resolve an ObjectWithArgs node to a user-defined operator. Raises: 42883."""
-    schema_name, name = split_name(ddl, strings(target["objname"]))
+    schema_name, name = lookup_name(ddl, strings(target["objname"]))
     written = [type_name(ddl, a["TypeName"]) if "TypeName" in a else None for a in target["objargs"]]
     types = [0 if one is None else one.oid for one in written]
     domains = [one.domain for one in written if one is not None]

@@ -27,7 +27,7 @@ from shardforge.sql.ddl.expressions import environment, stores_bindings
 from shardforge.sql.ddl.names import (
     checked_name,
     find_user_relation,
-    split_name,
+    lookup_name,
     strings,
     tree_parts,
 )
@@ -57,7 +57,7 @@ def _as_table(relation: Table | View) -> Table:
 
 def _function(ddl: Ddl, names: list[str]) -> Routine:
     """Resolve a trigger function, which takes no parameters. Raises: 42883, 42P17."""
-    schema, name = split_name(ddl, names)
+    schema, name = lookup_name(ddl, names)
     for routine in candidates(ddl, schema, name):
         if not inputs(routine):
             if routine.result_type != oids.TRIGGER:

@@ -18,7 +18,7 @@ from shardforge.sql.catalog.collations import collatable, order_of
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, position_of, strings
+from shardforge.sql.ddl.names import checked_name, lookup_name, position_of, strings
 from shardforge.sql.ddl.tables.storage_options import check_storage
 from shardforge.sql.ddl.types import column_type, serial_type
 from shardforge.sql.types.registry import format_type
@@ -260,6 +260,7 @@ def check_collation(ddl: Ddl, node: Node, type_oid: int) -> str:
             f"collations are not supported by type {format_type(type_oid)}", "42804", position=position_of(node)
         )
     try:
+        lookup_name(ddl, strings(node["collname"]))
         found = collation_named(ddl.catalog, strings(node["collname"]), ddl.search_path)
     except QueryError as error:
         error.position = position_of(node)

@@ -51,7 +51,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
 from shardforge.sql.ddl.indexes.exclusions import build_exclusion
-from shardforge.sql.ddl.names import schema_of, strings
+from shardforge.sql.ddl.names import lookup_name, schema_of, strings
 from shardforge.sql.ddl.operator_classes.hash_keys import with_hash_class
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
@@ -97,8 +97,8 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
         class_name = strings(element.get("opclass", [])) if strategy == HASH else []
         own = own_class(ddl.catalog, "hash", class_name, ddl.search_path)
-        if own is not None and ddl.ctx.access is not None and len(class_name) > 1:
-            ddl.ctx.access.require(ddl.catalog.schema_for_lookup(class_name[-2], ddl.search_path), "U")
+        if own is not None:
+            lookup_name(ddl, class_name)
         part = index_part(ddl, table, element if own is None else {**element, "opclass": []}, "btree", places_rows=True)
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")

@@ -13,11 +13,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import PROVIDERS, UTF8, builtin_locale, libc_order
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import Collation
-from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.sharing.semantics import letters_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
-from shardforge.sql.ddl.named_objects import altered_object, creation_place
+from shardforge.sql.ddl.named_objects import altered_object, creation_place, find_named
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.usertypes.text_search import option_text
 from shardforge.sql.types.collation.orders import FOR_LIBC, NONDETERMINISTIC, version_of
@@ -46,7 +45,7 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
                 "42601",
                 detail="FROM cannot be specified together with any other options.",
             )
-        copied = object_named(ddl.catalog, Collation, strings(options["from"]["List"]["items"]), ddl.search_path)
+        copied = find_named(ddl, Collation, strings(options["from"]["List"]["items"]))
         if copied.provider == "d":
             raise QueryError('collation "default" cannot be copied', "42P17")
         made = replace(copied, comment=None, version=1)
@@ -120,7 +119,7 @@ def _version(collation: Collation) -> str | None:
 async def refresh_version(ddl: Ddl, node: Node) -> str:
     """ALTER COLLATION ... REFRESH VERSION."""
     names = strings(node["collname"])
-    if object_named(ddl.catalog, Collation, names, ddl.search_path).id < FIRST_USER_OID:
+    if find_named(ddl, Collation, names).id < FIRST_USER_OID:
         if ddl.ctx.access is not None:
             raise QueryError(f"must be owner of collation {names[-1]}", "42501")
         ddl.notice("version has not changed")  # a built-in collation always reports the node's library version

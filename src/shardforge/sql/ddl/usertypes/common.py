@@ -26,7 +26,7 @@ from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.names import schema_or_temporary, split_name
+from shardforge.sql.ddl.names import lookup_name, schema_or_temporary, split_name
 from shardforge.sql.objects.graph import referrers
 from shardforge.sql.stored.references import base_oid
 from shardforge.sql.types.registry import type_by_oid, type_named
@@ -57,7 +57,7 @@ def _ensure_free(ddl: Ddl, schema: Schema, name: str) -> None:
 
 def type_oid(ddl: Ddl, names: Sequence[str]) -> int:
     """Resolve a type name to an oid, or 0 if there is no such type."""
-    schema, name = split_name(ddl, names)
+    schema, name = lookup_name(ddl, names)
     found = type_named(name) if schema in (None, "pg_catalog") else None
     if found is not None:
         return found.oid

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary, SearchMapping
-from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.named_objects import altered_object, creation_place
+from shardforge.sql.ddl.named_objects import altered_object, creation_place, find_named
 from shardforge.sql.ddl.names import checked_name, duplicate_catalog_row, strings
 from shardforge.sql.functions.textsearch.dictionaries import Files, Options, dictionary, file_names
 from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
@@ -74,7 +73,7 @@ async def create_configuration(ddl: Ddl, node: Node) -> str:
         raise QueryError(f'text search parser "{".".join(given["parser"])}" does not exist', "42704")
     mappings: tuple[SearchMapping, ...] = ()
     if "copy" in given:
-        mappings = object_named(ddl.catalog, SearchConfiguration, given["copy"], ddl.search_path).mappings
+        mappings = find_named(ddl, SearchConfiguration, given["copy"]).mappings
     await _create(ddl, SearchConfiguration(0, checked_name(name), schema.id, mappings, ddl.owner))
     return "CREATE TEXT SEARCH CONFIGURATION"
 
@@ -85,8 +84,7 @@ async def alter_configuration(ddl: Ddl, node: Node) -> str:
     kind = node["kind"].removeprefix("ALTER_TSCONFIG_")
     tokens = [_token(name) for name in dict.fromkeys(strings(node.get("tokentype", [])))]
     dictionaries = tuple(
-        object_named(ddl.catalog, SearchDictionary, strings(item["List"]["items"]), ddl.search_path).id
-        for item in node.get("dicts", [])
+        find_named(ddl, SearchDictionary, strings(item["List"]["items"])).id for item in node.get("dicts", [])
     )
     by_token = {mapping.token: mapping.dictionaries for mapping in found.mappings}
     if kind == "DROP_MAPPING":
