@@ -18,7 +18,7 @@ from shardforge.ids import TableId
 from shardforge.sql.catalog.bindings import StoredBindings
 from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.inheritance import Inheritance, NotNull
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
@@ -44,15 +44,6 @@ SUPERUSER = 10
 TEMPLATE1, TEMPLATE0, POSTGRES_DATABASE = 1, 4, 5
 DEFAULT_CTYPE = "C.UTF-8"
 """The LC_CTYPE of new databases. It classifies letters by Unicode."""
-
-
-class NotNull(msgspec.Struct, frozen=True):
-    """A column's NOT NULL constraint. A `local` one remains when the table's parents drop theirs."""
-
-    name: str
-    validated: bool = True
-    no_inherit: bool = False
-    local: bool = True
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -166,6 +157,7 @@ class Trigger(msgspec.Struct, frozen=True):
     comment: str | None = None
     parent: int = 0
     """The trigger of the partitioned table from which this one was cloned."""
+    constraint_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -260,6 +252,8 @@ class Table(msgspec.Struct, frozen=True):
     """
     letters: StoredLetters = UNICODE_LETTERS
     """The database's letter classification, for stored expressions that are bound without a catalog."""
+    type_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
+    """The comment on the row type."""
 
     @property
     def is_view(self) -> bool:
@@ -314,6 +308,7 @@ class View(msgspec.Struct, frozen=True):
     former_names: tuple[str, ...] = ()
     """Aliases under which release 0.5.0 kept pre-rename names: `t` for a relation, `t()` for its columns."""
     bindings: StoredBindings = None
+    type_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
 
     def has_option(self, name: str) -> bool:
         """Whether a boolean option is on, in any valid spelling."""
@@ -456,6 +451,7 @@ class CompositeType(msgspec.Struct, frozen=True):
     version: int = 1
     comment: str | None = None
     acl: AccessList = None
+    column_comments: Annotated[dict[int, str], Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = {}
 
     @property
     def type_oid(self) -> int:

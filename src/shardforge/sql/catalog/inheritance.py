@@ -1,4 +1,4 @@
-"""Describes table inheritance (INHERITS): parents, children, and the origin of columns and checks.
+"""Describes table inheritance (INHERITS): parents, children, and the origin of columns and constraints.
 
 Each table in an inheritance tree has its own rows, indexes and constraints. Without ONLY, a statement on a parent also
 affects the rows of its descendants.
@@ -15,6 +15,15 @@ from shardforge.ids import TableId
 
 OWNER_COLUMN: Final = 2001
 """The hidden column that holds the oid of a row's table, for statements that modify an inheritance tree."""
+
+
+class NotNull(msgspec.Struct, frozen=True):
+    """A column's NOT NULL constraint. A `local` one remains when the table's parents drop theirs."""
+
+    name: str
+    validated: bool = True
+    no_inherit: bool = False
+    local: bool = True
 
 
 class Descent(msgspec.Struct, frozen=True):

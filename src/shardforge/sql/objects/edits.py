@@ -9,10 +9,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from shardforge.sql.catalog import kinds
-from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, Trigger, View
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, declared_kind
-from shardforge.sql.objects.addresses import Located
+from shardforge.sql.objects.addresses import Address, Located
 
 
 def next_version(holder: Descriptor) -> Descriptor:
@@ -56,28 +56,49 @@ def without_parts(holder: Descriptor, parts: Iterable[Located]) -> Descriptor:
     return holder
 
 
+def with_attributes(found: CompositeType, columns: tuple[Column, ...]) -> CompositeType:
+    """A composite type with other attributes. Removed ones lose their comments, because their numbers are reused."""
+    comments = {one.id: found.column_comments[one.id] for one in columns if one.id in found.column_comments}
+    return replace(found, columns=columns, column_comments=comments)
+
+
 def _comment_entry(found: Located) -> tuple[str, Any] | None:
     """The map of the holder, and the key, under which the comment on a column or a constraint is stored."""
     address, holder, part = found
-    if address.catalog == kinds.CONSTRAINT:
+    if address.catalog == kinds.CONSTRAINT and not isinstance(part, Trigger):
         return "constraint_comments", part.name if isinstance(holder, Table) else address.oid
     return ("column_comments", address.column) if address.catalog == kinds.CLASS and address.column else None
+
+
+def _comment_field(found: Located) -> str:
+    """The field of `found.part` with the comment on any other object. Empty if there is no such field."""
+    address, holder, part = found
+    if address.catalog == kinds.CONSTRAINT:
+        return "constraint_comment"
+    if isinstance(holder, Table | View) and address == Address(kinds.TYPE, holder.type_oid):
+        return "type_comment"
+    return "comment" if part is not holder or found.is_holder else ""
+
+
+def can_have_comment(found: Located) -> bool:
+    """Whether a comment on an object can be stored. Array types, multirange types and views' rules have none."""
+    return _comment_entry(found) is not None or bool(_comment_field(found))
 
 
 def comment_of(found: Located) -> str | None:
     """An object's comment."""
     if (entry := _comment_entry(found)) is not None:
-        comments: dict[Any, str] = getattr(found.holder, entry[0], {})
+        comments: dict[Any, str] = getattr(found.holder, entry[0])
         return comments.get(entry[1])
-    return getattr(found.part, "comment", None) if found.part is not found.holder or found.is_holder else None
+    return getattr(found.part, _comment_field(found), None)
 
 
 def with_comment(found: Located, text: str | None) -> Descriptor:
     """The holder after an object's comment is set, or removed if `text` is None."""
     if (entry := _comment_entry(found)) is None:
-        return with_fields(found, comment=text)
+        return with_fields(found, **{_comment_field(found): text})
     field, key = entry
-    comments = {known: other for known, other in getattr(found.holder, field, {}).items() if known != key}
+    comments = {known: other for known, other in getattr(found.holder, field).items() if known != key}
     if text is not None:
         comments[key] = text
-    return replace(found.holder, **{field: comments}) if hasattr(found.holder, field) else found.holder
+    return replace(found.holder, **{field: comments})

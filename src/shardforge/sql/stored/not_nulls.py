@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from shardforge.sql.catalog.descriptors import Column, NotNull, Table, fields_of
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
+from shardforge.sql.catalog.inheritance import NotNull
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.chosen_names import object_names

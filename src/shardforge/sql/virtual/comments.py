@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Domain, Table, View
-from shardforge.sql.catalog.kinds import CLASS, CONSTRAINT, KINDS, LARGE_OBJECT, Descriptor
+from shardforge.sql.catalog.descriptors import Domain, RowType, Table, View
+from shardforge.sql.catalog.kinds import CLASS, CONSTRAINT, KINDS, LARGE_OBJECT, TYPE, Descriptor
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import PG_TOAST
@@ -52,6 +52,10 @@ def comments(ctx: VirtualContext, found: Descriptor | Known) -> Iterator[Record]
             address = address_of(one)
             yield from _comment_row(address.oid, address.catalog, one.comment)
     if isinstance(holder, Table | View):
+        yield from _comment_row(holder.type_oid, TYPE, holder.type_comment)
+        for trigger in holder.triggers:
+            yield from _comment_row(trigger.oid, CONSTRAINT, trigger.constraint_comment)
+    if isinstance(holder, RowType):
         for column_id, text in holder.column_comments.items():
             if holder.schema_id == PG_TOAST:
                 yield from _comment_row(column_id, LARGE_OBJECT, text)

@@ -36,7 +36,7 @@ from shardforge.sql.ddl.tables.inheritance import with_inheritance
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.objects.addresses import Address, Located, locate
 from shardforge.sql.objects.cascade import Cascade
-from shardforge.sql.objects.edits import comment_of, next_version, without_parts
+from shardforge.sql.objects.edits import comment_of, next_version, with_attributes, without_parts
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 
@@ -120,7 +120,7 @@ async def _remove(ddl: Ddl, targets: list[Located]) -> None:
         composite: Any = relocated(ddl, found.address).holder
         rest = tuple(column for column in composite.columns if column.id != found.part.id)
         async with values_follow(ddl, composite, rest):
-            await ddl.revise(composite, columns=rest)
+            await ddl.revise(with_attributes(composite, rest))
     early = [one for one in gone.values() if isinstance(one, StoredRelation | Routine | ExtendedStatistics)]
     await _apply(ddl, early, simple)
     for found in columns:

@@ -11,7 +11,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA
 from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, ObjectKind, word_of
 from shardforge.sql.catalog.object_names import require_method
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.if_exists import drop_absent
 from shardforge.sql.ddl.drop.removal import drop_objects
@@ -26,6 +25,7 @@ from shardforge.sql.ddl.names import (
 from shardforge.sql.ddl.objects.lookup import find_object, name_parts, require_owner
 from shardforge.sql.ddl.routines.functions import find_routine
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
+from shardforge.sql.ddl.usertypes.common import require_changeable
 from shardforge.sql.objects.addresses import Address, address_of, locate
 from shardforge.sql.objects.identities import describe
 
@@ -112,8 +112,8 @@ def _find(ddl: Ddl, kind: ObjectKind, item: Node, *, missing_ok: bool) -> Addres
 def _check_droppable(ddl: Ddl, address: Address, kind: ObjectKind, item: Node) -> None:
     """Raise 2BP01 for a built-in object, and 42501 unless the user may drop the object."""
     found = locate(ddl.catalog, address)
-    if found is not None and found.holder in INFORMATION_DOMAINS:
-        raise QueryError(f'permission denied: "{found.holder.name}" is a system type', "42501")
+    if found is not None:
+        require_changeable(found.holder)
     if (
         address.oid < FIRST_USER_OID
         and address.oid != PUBLIC_SCHEMA

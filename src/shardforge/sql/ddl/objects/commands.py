@@ -39,17 +39,17 @@ from shardforge.sql.ddl.objects.renames import SPECIAL_RENAMES
 from shardforge.sql.ddl.privileges.large_objects import comment_on_large_object, own_large_object
 from shardforge.sql.ddl.privileges.role_managers import check_manager
 from shardforge.sql.ddl.tables.not_null import with_names
-from shardforge.sql.ddl.usertypes.common import altered_type
+from shardforge.sql.ddl.usertypes.common import altered_type, require_changeable
 from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.objects.addresses import Address, Located, address_of, locate
-from shardforge.sql.objects.edits import with_comment
+from shardforge.sql.objects.edits import can_have_comment, with_comment
 from shardforge.sql.objects.identities import describe
 
 _SHARED: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
 
 
 async def _named(ddl: Ddl, syntax: str, target: Node) -> Located:
-    """Find the stored object that a command names. Raises: 0A000 for a built-in one."""
+    """Find the stored object that an ALTER names. Raises: 0A000 for a built-in one."""
     kind = BY_SYNTAX[syntax]
     if kind.catalog == kinds.TYPE:
         is_domain = kind.struct is Domain
@@ -61,6 +61,7 @@ def _stored(ddl: Ddl, address: Address) -> Located:
     found = locate(ddl.catalog, address)
     if found is None:
         raise unsupported(f"changing the built-in {describe(ddl.catalog, ddl.search_path, address)}")
+    require_changeable(found.holder)
     return found
 
 
@@ -95,9 +96,9 @@ async def comment(ddl: Ddl, node: Node) -> str:
     if syntax == "OBJECT_EXTENSION" and name_parts(target) == [PLPGSQL]:
         ddl.notice("the comment on extension plpgsql cannot be changed")
         return "COMMENT"
-    found = await _named(ddl, syntax, target)
-    if found.address.catalog == kinds.REWRITE and found.part is found.holder:
-        raise unsupported("a comment on the rule of a view")
+    found = _stored(ddl, find_object(ddl, syntax, target))
+    if not can_have_comment(found):
+        raise unsupported(f"a comment on {describe(ddl.catalog, ddl.search_path, found.address)}")
     if isinstance(found.holder, Role):
         if ddl.ctx.access is not None and found.holder.superuser:
             raise QueryError("must be superuser", "42501")

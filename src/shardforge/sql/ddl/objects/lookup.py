@@ -11,8 +11,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
+    CompositeType,
     Domain,
     Routine,
+    RowType,
     Sequence,
     Table,
     UserType,
@@ -43,6 +45,7 @@ from shardforge.sql.ddl.names import (
     find_dotted,
     find_unless_skipped,
     is_of_kind,
+    lookup_name,
     sql_words,
     strings,
     system_catalog_error,
@@ -55,6 +58,7 @@ from shardforge.sql.ddl.usertypes.casts import check_cast_owner, find_cast
 from shardforge.sql.ddl.usertypes.common import require_type, shown_type, type_oid
 from shardforge.sql.objects.addresses import Address, Located, address_of, column_address, locate
 from shardforge.sql.objects.edits import next_version, with_fields
+from shardforge.sql.objects.identities import describe
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.not_nulls import not_null_named
 from shardforge.sql.types.registry import type_by_oid
@@ -104,6 +108,8 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
     if kind.field:
         if len(names) < 2:
             raise QueryError("column name must be qualified", "42601")
+        if syntax == "OBJECT_COLUMN" and (composite := _composite_type(ddl, names[:-1])) is not None:
+            return _column(composite, names[-1])
         return find_part(ddl, kind, find_dotted(ddl, names[:-1]), names[-1])
     struct: Any = kind.struct
     return address_of(find_named(ddl, struct, names))
@@ -142,15 +148,25 @@ def _domain_constraint(ddl: Ddl, target: Node, name: str) -> Address:
     raise QueryError(f'constraint "{name}" for domain {shown_type(ddl, oid)} does not exist', "42704")
 
 
+def _composite_type(ddl: Ddl, names: list[str]) -> CompositeType | None:
+    """The composite type that a relation's name resolves to, because the two kinds share a namespace."""
+    found = ddl.catalog.row_type(ddl.catalog.user_type(*lookup_name(ddl, names), ddl.search_path))
+    return found if isinstance(found, CompositeType) else None
+
+
+def _column(relation: RowType, name: str) -> Address:
+    for column in fields_of(relation):
+        if column.name == name:
+            return column_address(relation, column)
+    raise QueryError(f'column "{name}" of relation "{relation.name}" does not exist', "42703")
+
+
 def find_part(ddl: Ddl, kind: ObjectKind, relation: Relation, name: str) -> Address:
     """Find a column, constraint, trigger, policy or rule by name. Raises: 42703, 42704, 42809."""
     if kind.catalog == kinds.CLASS:
         if not isinstance(relation, Table | View):
             raise QueryError(f'"{relation.name}" is not a table, view, composite type or foreign table', "42809")
-        for column in fields_of(relation):
-            if column.name == name:
-                return column_address(relation, column)
-        raise QueryError(f'column "{name}" of relation "{relation.name}" does not exist', "42703")
+        return _column(relation, name)
     parts = parts_by_name(kind, relation)
     is_constraint = kind.catalog == kinds.CONSTRAINT and name not in parts
     if is_constraint and isinstance(relation, Table) and (not_null := not_null_named(ddl.catalog, relation, name)):
@@ -167,6 +183,7 @@ def parts_by_name(kind: ObjectKind, relation: Relation) -> dict[str, Address]:
     if kind.catalog == kinds.REWRITE and getattr(relation, "query", None):
         parts["_RETURN"] = Address(kinds.REWRITE, rewrite_oid(relation.id))
     elif kind.catalog == kinds.CONSTRAINT and isinstance(relation, Table):
+        parts = {one.name: Address(kinds.CONSTRAINT, one.oid) for one in relation.triggers if one.constraint} | parts
         parts |= {check.name: address_of(check) for check in relation.checks}
         parts |= {one.name: Address(kinds.CONSTRAINT, one.constraint_oid) for one in relation.indexes if one.constraint}
     return parts
@@ -194,9 +211,12 @@ def require_owner(
         name = part.name if target is None or isinstance(part, Index) else ".".join(name_parts(target))
         kind = BY_SYNTAX[syntax] if syntax else BY_STRUCT[type(part)]
         raise QueryError(f"must be owner of {kind.word} {name}", "42501")
-    elif syntax and part is not holder and isinstance(holder, Table | View):
+    elif syntax and part is not holder and isinstance(holder, RowType):
         if not access.owns(holder):
             raise QueryError(f"must be owner of relation {holder.name}", "42501")
+    elif found.address.catalog == kinds.TYPE and isinstance(holder, Table | View) and not dropping:
+        if not access.owns(holder):
+            raise QueryError(f"must be owner of {describe(ddl.catalog, ddl.search_path, found.address)}", "42501")
     elif dropping:
         ownership.check_dropped(access, holder)
     else:

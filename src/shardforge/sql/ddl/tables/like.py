@@ -89,9 +89,10 @@ async def _source(ddl: Ddl, node: Node) -> Table:
         ddl.ctx.access.require(found, "U" if isinstance(found, CompositeType) else "r")
     if isinstance(found, CompositeType):
         found = await ddl.lock_type(found, TableLockMode.ACCESS_SHARE)
-        return View(TableId(found.id), found.name, found.schema_id, "", found.columns).as_table()
+        view = View(TableId(found.id), found.name, found.schema_id, "", found.columns)
+        return replace(view.as_table(), column_comments=found.column_comments)
     locked = await ddl.lock(found, TableLockMode.ACCESS_SHARE)
-    return locked.as_table() if isinstance(locked, View) else locked
+    return replace(locked.as_table(), column_comments=locked.column_comments) if isinstance(locked, View) else locked
 
 
 def _column(ddl: Ddl, source: Table, column: Column, including: int) -> ColumnDefinition:

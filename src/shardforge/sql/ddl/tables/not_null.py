@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.inheritance import has_children
-from shardforge.sql.catalog.descriptors import Column, NotNull, Table
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.inheritance import NotNull
 from shardforge.sql.ddl.backfill.by_rows import verify_not_null
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.tables import table_builder as build

@@ -512,5 +512,7 @@ async def _with_trigger(ddl: Ddl, table: Table, partition: Table, trigger: Trigg
         raise QueryError(f'trigger "{trigger.name}" for relation "{partition.name}" already exists', "42710")
     ids = attnums_in(table, partition)
     columns = tuple(ids[attnum] for attnum in trigger.columns)
-    copied = replace(trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None)
+    copied = replace(
+        trigger, oid=await ddl.new_oid(), columns=columns, parent=trigger.oid, comment=None, constraint_comment=None
+    )
     return await ddl.revise(partition, triggers=(*partition.triggers, copied))

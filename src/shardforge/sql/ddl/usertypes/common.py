@@ -22,6 +22,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import visible_types
@@ -93,20 +94,20 @@ def user_type_named(ddl: Ddl, names: Sequence[str]) -> UserType:
     found = ddl.catalog.type_by_id(type_oid(ddl, names))
     if found is None:
         raise unsupported("GRANT on a built-in type or a row type")
-    return _require_changeable(found)
+    require_changeable(found)
+    return found
 
 
-def _require_changeable(found: UserType) -> UserType:
+def require_changeable(found: Descriptor) -> None:
     """Raises: 42501 for a domain of information_schema."""
     if found in INFORMATION_DOMAINS:
         raise QueryError(f'permission denied: "{found.name}" is a system type', "42501")
-    return found
 
 
 async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
     ddl: Ddl, names: Sequence[str], kind: type[Kind] | None = None
 ) -> Kind:
-    """Resolve and lock the user-defined type that an ALTER or COMMENT names. Raises: 42704, 42809, 0A000."""
+    """Resolve and lock the user-defined type that an ALTER names. Raises: 42704, 42809, 0A000."""
     oid = type_oid(ddl, names)
     if not oid:
         raise _missing(names)
@@ -124,7 +125,8 @@ async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
             "42809",
             hint=f"You can alter type {shown_type(ddl, found.id)}, which will alter the array type as well.",
         )
-    known: Any = _require_changeable(found)
+    require_changeable(found)
+    known: Any = found
     locked: Kind = await ddl.lock_type(known, TableLockMode.ACCESS_EXCLUSIVE)
     return locked
 

@@ -25,6 +25,7 @@ from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
 from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, type_oid
 from shardforge.sql.objects.addresses import column_address
+from shardforge.sql.objects.edits import with_attributes
 from shardforge.sql.objects.graph import referrers
 from shardforge.sql.stored.references import mentions
 from shardforge.sql.types.registry import type_by_oid
@@ -112,7 +113,7 @@ def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> i
 
 async def _change_attributes(ddl: Ddl, found: CompositeType, columns: tuple[Column, ...]) -> None:
     async with values_follow(ddl, found, columns):
-        await ddl.revise(found, columns=columns)
+        await ddl.revise(with_attributes(found, columns))
 
 
 async def rename_attribute(

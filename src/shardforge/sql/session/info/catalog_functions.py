@@ -24,7 +24,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import unpacked_list
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import OPERATOR, IndexRelation, Relation
+from shardforge.sql.catalog.kinds import CLASS, OPERATOR, IndexRelation, Relation
 from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -42,7 +42,8 @@ from shardforge.sql.catalog.typenames import (
 )
 from shardforge.sql.ddl.routines.bodies import bound_statements
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
-from shardforge.sql.objects.addresses import Address, from_shown
+from shardforge.sql.objects.addresses import Address, from_shown, locate
+from shardforge.sql.objects.edits import comment_of
 from shardforge.sql.objects.identities import Identities, Identity, generic_kind
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
@@ -523,10 +524,8 @@ class CatalogFunctions(SearchObjects, PublishedTables):
 
     def col_description(self, oid: int, column: int) -> str | None:
         """The comment of a column."""
-        relation = self.snapshot.relation_by_id(oid)
-        if isinstance(relation, (Table, View)):
-            return relation.column_comments.get(column)
-        return None
+        found = locate(self.snapshot, Address(CLASS, oid, column))
+        return None if found is None else comment_of(found)
 
     def shobj_description(self, oid: int, catalog: str) -> str | None:
         """The comment of a database or role."""

@@ -24,8 +24,9 @@ from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
 from shardforge.sql.types import oids
 
 _RUNTIME_FIELDS: Final = ("acl", "comment", "version")
+_ROW_RUNTIME_FIELDS: Final = (*_RUNTIME_FIELDS, "column_acls", "column_comments", "type_comment")
 _TABLE_RUNTIME_FIELDS: Final = (
-    *("owner", "column_acls", "column_comments", "constraint_comments", "row_estimate"),
+    *("owner", "constraint_comments", "row_estimate"),
     *("storage_id", "epoch", "truncated_epoch", "written_epoch", "readable_from"),
 )
 
@@ -67,7 +68,7 @@ class _Blanks:
         return self._blank(
             table,
             ("id", "schema_id", "type_oid", "array_type_oid", "referenced_by"),
-            (*_RUNTIME_FIELDS, *_TABLE_RUNTIME_FIELDS),
+            (*_ROW_RUNTIME_FIELDS, *_TABLE_RUNTIME_FIELDS),
             columns=self._columns(table),
             layouts=[[(attnum, self._type(oid)) for attnum, oid in layout] for layout in table.layouts],
             indexes=[self._index(index) for index in table.indexes],
@@ -83,7 +84,7 @@ class _Blanks:
         return self._blank(
             view,
             ("id", "schema_id", "type_oid", "array_type_oid"),
-            (*_RUNTIME_FIELDS, "column_acls", "column_comments", "depends_on", "depends_on_columns", *ignored),
+            (*_ROW_RUNTIME_FIELDS, "depends_on", "depends_on_columns", *ignored),
             columns=self._columns(view),
             query=self._text(view.query),
             bindings=view.bindings and self._bindings(view.bindings),
@@ -130,9 +131,9 @@ class _Blanks:
 
     def _triggers(self, relation: Table | View) -> list[Any]:
         """Blank the triggers. A trigger's function and arguments are read from the table's descriptor when it fires."""
+        ignored = ("routine", "arguments", "comment", "constraint_comment")
         return [
-            self._blank(one, ("oid",), ("routine", "arguments", "comment"), condition=self._expression(one.condition))
-            for one in relation.triggers
+            self._blank(one, ("oid",), ignored, condition=self._expression(one.condition)) for one in relation.triggers
         ]
 
     def _policy(self, policy: Any) -> Any:
