@@ -47,7 +47,7 @@ from shardforge.sql.catalog.usertypes import named_types
 from shardforge.sql.extensions.built_in import PLPGSQL_OID
 from shardforge.sql.extensions.members import members_of, objects_by_oid
 from shardforge.sql.objects.addresses import Address, Located, address_by_oid, address_of, locate
-from shardforge.sql.stored.expressions import columns_in
+from shardforge.sql.stored.expressions import as_declared, columns_in
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.references import (
@@ -366,9 +366,10 @@ def _of_index(catalog: CatalogSnapshot, table: Table, index: Index) -> Iterator[
         if isinstance(above, IndexRelation) and above.index.constraint:
             yield Edge(owner, Address(kinds.CONSTRAINT, above.index.constraint_oid), PARTITION)
             yield Edge(owner, address_of(table), PARTITION_TABLE)
-    plain = {*(part.column_id for part in index.columns), *index.include} - {0}
+    parts = [as_declared(table, part) for part in index.columns]
+    plain = {*(part.column_id for part in parts), *index.include} - {0}
     yield from _on_columns(owner, table.id, plain or (0,), AUTO)
-    yield from _on_columns(own, table.id, _columns_in(table, index.texts), AUTO)
+    yield from _on_columns(own, table.id, _columns_in(table, [index.predicate, *(p.expression for p in parts)]), AUTO)
 
 
 def _of_type(found: UserType) -> Iterator[Edge]:

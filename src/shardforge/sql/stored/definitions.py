@@ -9,10 +9,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.sql import pgdata
+from shardforge.sql.bind.expressions.resolution import resolve_operator
 from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Table, Trigger
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext, value_table
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of
@@ -182,13 +184,21 @@ class Definitions:
         columns = _column_list(table, [part.column_id for part in index.columns])
         return f"{word} ({columns})" + _included(table, index) + _timing(index)
 
+    def _exclusion_operator(self, table: Table, part: IndexColumn, operator: int) -> str:
+        """An operator's name, with its schema if the search path finds no operator or a different one."""
+        row = pgdata.operator_by_oid(operator)
+        assert row is not None, "the operator is one of PostgreSQL's"
+        schema = hidden_schema(pgdata.extension_of(operator), self._snapshot, self._search_path)
+        if part.expression is not None and (attnum := as_declared(table, part).column_id):
+            own, sources = column_of(table, attnum).type_oid, pgdata.CORE | self._snapshot.sources(self._search_path)
+            if schema is None and resolve_operator(row.oprname, own, own, sources) != row:
+                schema = "pg_catalog"
+        return f"OPERATOR({quote_identifier(schema)}.{row.oprname})" if schema else row.oprname
+
     def _exclusion(self, table: Table, index: Index, *, pretty: bool) -> str:
         parts = []
         for part, operator in zip(index.columns, index.exclusion, strict=True):
-            row = pgdata.operator_by_oid(operator)
-            assert row is not None, "the operator is one of PostgreSQL's"
-            schema = hidden_schema(pgdata.extension_of(operator), self._snapshot, self._search_path)
-            name = f"OPERATOR({quote_identifier(schema)}.{row.oprname})" if schema else row.oprname
+            name = self._exclusion_operator(table, part, operator)
             parts.append(f"{self._index_element(table, index, part, pretty=pretty)} WITH {name}")
         text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
         text += _included(table, index)

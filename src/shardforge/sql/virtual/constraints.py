@@ -14,7 +14,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.objects.graph import unique_indexes
 from shardforge.sql.pgdata import btree_operators
-from shardforge.sql.stored.expressions import columns_in
+from shardforge.sql.stored.expressions import as_declared, columns_in
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each
@@ -97,7 +97,7 @@ def information_domain_constraints(ctx: VirtualContext) -> Iterator[Record]:
 
 
 def _key(snapshot: CatalogSnapshot, table: Table, index: Index) -> Record:
-    columns = tuple(part.column_id for part in index.columns)
+    columns = tuple(as_declared(table, part).column_id for part in index.columns)
     return _constraint(
         table.schema_id,
         conrelid=table.id,

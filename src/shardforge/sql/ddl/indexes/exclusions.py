@@ -43,9 +43,9 @@ async def with_exclusion(ddl: Ddl, table: Table, definition: ExclusionDefinition
     method = definition.method
     elements = [element for element, _ in definition.elements]
     check_method(ddl, {"accessMethod": method, "indexParams": elements, "indexIncludingParams": definition.include})
-    parts = tuple(index_part(ddl, table, element, method) for element in elements)
+    parts = tuple(index_part(ddl, table, element, method, may_cast=True) for element in elements)
     operators = tuple(
-        _operator(ddl, part, names, method) for part, (_, names) in zip(parts, definition.elements, strict=True)
+        _operator(ddl, table, part, names, method) for part, (_, names) in zip(parts, definition.elements, strict=True)
     )
     schema = schema_of(ddl, table)
     taken = [index.name for index in table.indexes] + [table.name]
@@ -76,19 +76,34 @@ async def with_exclusion(ddl: Ddl, table: Table, definition: ExclusionDefinition
     return build.with_index(table, renewed(ddl, table, index))
 
 
-def reresolve_operators(ddl: Ddl, index: Index) -> tuple[int, ...]:
+def reresolve_operators(ddl: Ddl, old: Table, before: Index, new: Table, after: Index) -> tuple[int, ...]:
     """Resolve an index's exclusion operators by name again after its column types changed. Raises: 42883, 42809."""
-    rows = filter(None, map(operator_by_oid, index.exclusion))
-    pairs = zip(index.columns, rows, strict=False)
-    return tuple(_operator(ddl, part, [row.oprname], index.method) for part, row in pairs)
+    operators = []
+    rows = filter(None, map(operator_by_oid, before.exclusion))
+    for row, old_part, part in zip(rows, before.columns, after.columns, strict=False):
+        # An operator that was chosen instead of the column type's own keeps its schema.
+        is_qualified = not extension_of(row.oid) and _declared_type(ddl, old, old_part) != old_part.type_oid
+        names = ["pg_catalog", row.oprname] if is_qualified else [row.oprname]
+        operators.append(_operator(ddl, new, part, names, after.method))
+    return tuple(operators)
 
 
-def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int:
-    """Resolve and validate the exclusion operator of one column. Raises: 42883, 42809."""
-    used = class_of(method, part)
+def _declared_type(ddl: Ddl, table: Table, part: IndexColumn) -> int:
+    """The type of an index column's values, which may differ from the input type of its class (`for_class`)."""
+    return part.type_oid if part.expression is None else expressions.bind(ddl, table, part.expression).type
+
+
+def _operator(ddl: Ddl, table: Table, part: IndexColumn, names: list[str], method: str) -> int:
+    """Resolve and validate the exclusion operator of one column. Raises: 42883, 42809.
+
+    Under another type's class, the column's own operator hides that of the class if the search path finds it. Thus `=`
+    on citext is rejected under a class of text, instead of becoming case-sensitive.
+    """
+    used, declared_type = class_of(method, part), _declared_type(ddl, table, part)
     sources = CORE | {extension_of(part.type_oid), "" if used is None else used.extension}
-    found = resolve_operator(names[-1], part.type_oid, part.type_oid, sources)
-    type_name = format_type(part.type_oid, None)
+    sources |= ddl.catalog.sources(names[-2:-1] or ddl.search_path) & {extension_of(declared_type)}
+    found = resolve_operator(names[-1], declared_type, declared_type, sources)
+    type_name = format_type(declared_type, None)
     if not isinstance(found, OperatorRow):
         raise QueryError(f"operator does not exist: {type_name} {names[-1]} {type_name}", "42883")
     name = f"{found.oprname}({format_type(found.oprleft, None)},{format_type(found.oprright, None)})"
@@ -96,7 +111,8 @@ def _operator(ddl: Ddl, part: IndexColumn, names: list[str], method: str) -> int
         detail = "Only commutative operators can be used in exclusion constraints."
         raise QueryError(f"operator {name} is not commutative", "42809", detail=detail)
     own = registered_class(method, part) or class_of_type(part.type_oid, grouped=True)
-    if found.oprname not in (("=",) if method in ("btree", "hash") else own.exclusion_operators):
+    members = ("=",) if method in ("btree", "hash") else own.exclusion_operators
+    if found.oprname not in members or (declared_type != part.type_oid and found.oprleft != part.type_oid):
         assert used is not None, "an index column has a class"
         family_names = (row["opfname"] for row in families(ddl.catalog) if row["oid"] == used.opcfamily)
         family = next(family_names, used.opcname)  # an extension's family has the name of its class

@@ -259,7 +259,7 @@ def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index, rewrites: bo
         else expressions.predicate(ddl, new, retyped(ddl, old, new, before.predicate)),
         columns=tuple(_rebound_part(ddl, old, new, before, part, rewrites) for part in before.columns),
     )
-    return replace(index, exclusion=reresolve_operators(ddl, index))
+    return replace(index, exclusion=reresolve_operators(ddl, old, before, new, index))
 
 
 def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexColumn, rewrites: bool) -> IndexColumn:
@@ -272,7 +272,7 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexC
         after = replace(before, column_id=column_id, expression=text, type_oid=type_oid)
     method, declared_type = index.method, after.type_oid
     sources, is_sorted = CORE | {found.name for found in ddl.catalog.extensions}, method in ("btree", "hash")
-    if not index.constraint and (after.operator_class or not is_sorted):
+    if (index.exclusion or not index.constraint) and (after.operator_class or not is_sorted):
         after = for_class(ddl, new, after, method, after.operator_class)
     if declared_type != before.type_oid or before.expression is not None:
         if is_sorted:
