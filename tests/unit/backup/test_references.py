@@ -37,7 +37,7 @@ WITHOUT_OIDS = {
     "ForeignKey": "name columns target_columns on_delete on_update delete_columns",
     "Grant": "rights options",
     "Index": "name state include method options comment computed_by semantics",
-    "IndexColumn": "column_id operator_class sort_keys order digest key_revision",
+    "IndexColumn": "column_id operator_class class_options sort_keys order digest key_revision",
     "Inheritance": "columns",
     "InitialPrivileges": "column",
     "Membership": "grantor",

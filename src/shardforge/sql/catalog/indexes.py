@@ -71,6 +71,8 @@ class IndexColumn(msgspec.Struct, frozen=True):
 
     Only leading columns are repeated, so equalities on them narrow the search for each term.
     """
+    class_options: Annotated[tuple[str, ...], Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = ()
+    """The parameters of the operator class, stored as given (`siglen=32`). They are used only for dumps."""
 
     @property
     def has_older_keys(self) -> bool:

@@ -42,8 +42,11 @@ def _included(table: Table, index: Index) -> str:
 
 
 def _options(index: Index) -> str:
-    options = [_option(*option.split("=", 1)) for option in index.options]
-    return f" WITH ({', '.join(options)})" if options else ""
+    return f" WITH {_option_list(index.options)}" if index.options else ""
+
+
+def _option_list(options: Sequence[str]) -> str:
+    return f"({', '.join([_option(*option.split('=', 1)) for option in options])})"
 
 
 def _option(name: str, value: str) -> str:
@@ -124,7 +127,7 @@ class Definitions:
         text = self.index_column(table, part, pretty=pretty)
         if part.collation:
             text += f" COLLATE {self.collation(part.collation)}"
-        if part.operator_class:
+        if part.operator_class or part.class_options:
             text += f" {self._operator_class(index.method, part)}"
         if part.descending:
             return text + (" DESC" if part.nulls_first else " DESC NULLS LAST")
@@ -132,8 +135,9 @@ class Definitions:
 
     def _operator_class(self, method: str, part: IndexColumn) -> str:
         known = class_of(method, part)
-        schema = None if known is None else hidden_schema(known.extension, self._snapshot, self._search_path)
-        return quote_qualified(schema, part.operator_class)
+        assert known is not None, "the definition has named the class"
+        name = quote_qualified(hidden_schema(known.extension, self._snapshot, self._search_path), known.opcname)
+        return f"{name} {_option_list(part.class_options)}" if part.class_options else name
 
     def partition_key(self, table: Table) -> str | None:
         """The text after PARTITION BY."""

@@ -232,11 +232,22 @@ async def test_combinations_wait_for_the_cluster_version(session: Session, monke
         "CREATE INDEX ON t USING gist (path, during)",
         "ALTER TABLE t ADD EXCLUDE USING gist (path WITH =)",
         "ALTER TABLE t ADD EXCLUDE USING gist (seats WITH &&)",
+        "ALTER TABLE t ADD EXCLUDE USING gist (mail gist_trgm_ops WITH %)",
     ):
         error = await failure(session, statement)
         assert (error.sqlstate, "operator classes" in error.message) == ("55000", True), statement
     await run(session, "CREATE INDEX ON t USING gin (org, mail gin_trgm_ops)")
     await run(session, "CREATE INDEX ON t USING gist (path, seats)")
+
+
+async def test_class_parameters_are_discarded_until_the_cluster_is_upgraded(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await run(session, "CREATE TABLE t (words tsvector)")
+    monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
+    await run(session, "CREATE INDEX i ON t USING gist (words tsvector_ops (siglen = 100))")
+    expected = "CREATE INDEX i ON public.t USING gist (words)"
+    assert await run(session, "SELECT pg_get_indexdef('i'::regclass)") == [(expected,)]
 
 
 async def test_rows_with_different_shard_keys_can_conflict(session: Session) -> None:

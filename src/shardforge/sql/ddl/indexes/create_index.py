@@ -38,7 +38,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
-from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
+from shardforge.sql.ddl.tables.storage_options import kept, read_class_options, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_order, with_text_order
 from shardforge.sql.opclasses.base import UNKEYED
 from shardforge.sql.parse import parse_expression
@@ -47,6 +47,7 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
+from shardforge.versions import ClusterVersion
 
 _SINGLE_COLUMN_METHODS: Final = ("hash", "spgist", *VECTOR_METHODS)
 """The access methods that allow only one column."""
@@ -200,7 +201,9 @@ def index_part(
         if order_of(own, default) != order_of(below, default) and (places_rows or is_nondeterministic(own)):
             part = replace(part, collation=own or "default")
     if names:
-        check_class_options(node.get("opclassopts", []))
+        options = read_class_options(node.get("opclassopts", []))
+        if ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7:  # 0.6.0 accepts and discards them
+            part = replace(part, class_options=kept(options))
         part = with_class(part, method, class_name, declared_type, sources)
     return with_order(ddl, table, part, method)
 

@@ -21,6 +21,7 @@ from shardforge.sql.catalog.collations import has_ascii_letters, order_of
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
@@ -281,6 +282,8 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, index: Index, before: IndexC
             require_class(method, after.type_oid, sources)
         if after.operator_class:
             after = with_class(after, method, after.operator_class, declared_type, sources)
+    if before.class_options and class_of(method, after) != class_of(method, before):
+        after = replace(after, class_options=())
     old_collation = before.collation or collation_below(old, before)
     if before.collation and old_collation == (collation_below(new, after) or "default"):
         after = replace(after, collation="")

@@ -119,24 +119,26 @@ def read_options(options: list[Node], *, index: bool = False) -> dict[str, str]:
             if option_text(element.get("arg")) not in ("false", "off", "0"):
                 raise QueryError("tables declared WITH OIDS are not supported", "0A000")
             continue
-        if name not in known:
-            raise QueryError(f'unrecognized parameter "{name}"', "22023")
-        if name in found:
-            raise QueryError(f'parameter "{name}" specified more than once', "22023")
-        found[name] = option_text(element.get("arg"))
-        _check_value(name, found[name], known[name])
+        _add_option(found, element, known)
     return found
 
 
-def check_class_options(options: list[Node]) -> None:
-    """Validate the options of an index column's operator class, which have no effect. Raises: 22023."""
-    names = [option["DefElem"]["defname"] for option in options]
-    for name, option in zip(names, options, strict=True):
-        if name not in _OPCLASS_OPTIONS:
-            raise QueryError(f'unrecognized parameter "{name}"', "22023")
-        if names.count(name) > 1:
-            raise QueryError(f'parameter "{name}" specified more than once', "22023")
-        _check_value(name, option_text(option["DefElem"].get("arg")), _OPCLASS_OPTIONS[name])
+def read_class_options(options: list[Node]) -> dict[str, str]:
+    """Parse the parameters of an index column's operator class, which have no effect. Raises: 22023."""
+    found: dict[str, str] = {}
+    for option in options:
+        _add_option(found, option["DefElem"], _OPCLASS_OPTIONS)
+    return found
+
+
+def _add_option(found: dict[str, str], element: Node, known: dict[str, _Kind]) -> None:
+    name = element["defname"]
+    if name not in known:
+        raise QueryError(f'unrecognized parameter "{name}"', "22023")
+    if name in found:
+        raise QueryError(f'parameter "{name}" specified more than once', "22023")
+    found[name] = option_text(element.get("arg"))
+    _check_value(name, found[name], known[name])
 
 
 def _check_value(name: str, value: str, kind: _Kind) -> None:
