@@ -79,8 +79,7 @@ async def test_workers_load_and_index_it(indexes_first: bool, monkeypatch: pytes
     monkeypatch.setattr(choice, "COPY_BYTES", 1000)
     monkeypatch.setattr(choice, "DDL_ROWS", 100)
     files = written_files(monkeypatch, jobs._Job)
-    [converter] = [one for one in vars(texts).values() if isinstance(one, type) and "_one_by_one" in vars(one)]
-    slowly = sizes_of(monkeypatch, converter, "_one_by_one", len)
+    slowly = sizes_of(monkeypatch, texts.TextReader, "_convert_individually", len)
     async with running_node(hashed(2)) as node:
         session = session_of(node)
         await run_script(session, f"{TABLE}; {INDEXES}" if indexes_first else TABLE)

@@ -29,7 +29,7 @@ EMBEDDED_YIELD_POINTS: Final = 128
 """The number of yield points per slice in an embedded node, which amounts to a few milliseconds."""
 
 _threads: Final = threading.local()
-_only: Scheduler | None = None
+_global_scheduler: Scheduler | None = None
 
 
 def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
@@ -37,13 +37,13 @@ def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
 
     With `everywhere`, all threads use this scheduler. Pass it only if the process has no other event loop.
     """
-    global _only  # saves a server's yield points the thread-local lookup
-    _only = scheduler if everywhere else None
+    global _global_scheduler  # saves a server's yield points the thread-local lookup
+    _global_scheduler = scheduler if everywhere else None
     _threads.scheduler = scheduler
 
 
 def _current() -> Scheduler:
-    found: Scheduler | None = _only or getattr(_threads, "scheduler", None)
+    found: Scheduler | None = _global_scheduler or getattr(_threads, "scheduler", None)
     if found is None:
         found = _threads.scheduler = Scheduler(counted_clock(0, EMBEDDED_YIELD_POINTS))
     return found

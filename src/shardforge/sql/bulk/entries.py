@@ -209,7 +209,7 @@ class EntryMaker:
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
         if any(one.own_keys for one in self._space.classes):
-            return self._one_by_one(block, with_primary=with_primary)
+            return self._keys_row_by_row(block, with_primary=with_primary)
         key_parts = self._own
         columns = key_parts + self._primary if with_primary else key_parts
         kind, index_id = self._space.kind, self._place
@@ -226,7 +226,7 @@ class EntryMaker:
             head = [b"h", _bytes_of(hashes >> np.uint16(10)), index_id]
         return _joined([*head, *(_encoded(block, column) for column in columns)], count)
 
-    def _one_by_one(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
+    def _keys_row_by_row(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
         """Use the index's row-at-a-time encoder, because a class computes its own keys one at a time anyway."""
         space = self._space
         parts = self._own + self._primary if with_primary else self._own

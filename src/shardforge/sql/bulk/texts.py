@@ -152,7 +152,7 @@ class TextReader:
         nulls = text.is_null().to_numpy(zero_copy_only=False) if text.null_count else None
         values = self._convert_vectorized(column, text)
         if values is None:
-            values = self._one_by_one(column, text)
+            values = self._convert_individually(column, text)
         return Column(values, nulls)
 
     def _convert_vectorized(self, column: TableColumn, text: pa.Array) -> Any:
@@ -190,7 +190,8 @@ class TextReader:
             stored, needs_fallback = stored_documents(text)
             if not pc.any(needs_fallback).as_py():
                 return stored
-            return pc.replace_with_mask(stored, needs_fallback, self._one_by_one(column, text.filter(needs_fallback)))
+            others = self._convert_individually(column, text.filter(needs_fallback))
+            return pc.replace_with_mask(stored, needs_fallback, others)
         if oid == oids.TEXT or (oid == oids.VARCHAR and typmod < 0):
             return _bytes(text)
         if oid in (oids.VARCHAR, oids.BPCHAR):
@@ -199,7 +200,7 @@ class TextReader:
         converted = None if convert is None else convert(text, typmod)
         return None if converted is None else _bytes(converted)
 
-    def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
+    def _convert_individually(self, column: TableColumn, text: pa.Array) -> Any:
         """Convert each value with the type's input function and assignment coercion. Raises FallbackError."""
         oid = column.type_oid
         read: Callable[[str], Any]

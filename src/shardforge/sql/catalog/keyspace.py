@@ -202,11 +202,11 @@ class IndexSpace:
         """The class of the first column that has own keys."""
         self.placing = len(self.columns)
         """The number of leading columns that determine the bucket."""
-        for position, index_parts in enumerate(() if self.inverted else self.classes):
-            if index_parts.own_keys:
-                self._keyed = partial(_with_key_at, position, index_parts.key, self._keyed or tuple)
+        for position, operator_class in enumerate(() if self.inverted else self.classes):
+            if operator_class.own_keys:
+                self._keyed = partial(_with_key_at, position, operator_class.key, self._keyed or tuple)
                 if self._grouped is None:
-                    self._grouped, self.placing = index_parts, position + 1
+                    self._grouped, self.placing = operator_class, position + 1
         ids = [] if self.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()

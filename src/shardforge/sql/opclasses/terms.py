@@ -61,7 +61,7 @@ class Terms(OperatorClass):
         return None if ask is None else Strategy(ask, is_exact=self._is_exact)
 
 
-def _short(term: bytes, kept: int = 1) -> bytes:
+def _shortened(term: bytes, kept: int = 1) -> bytes:
     return term if len(term) <= TERM_BYTES_MAX else term[:kept] + blake2b(term, digest_size=_DIGEST_BYTES).digest()
 
 
@@ -80,15 +80,15 @@ def _json_terms(tree: Any, *, element: bool = True) -> Iterator[bytes]:
     """Yield a term for each key and scalar. Strings in arrays are treated as keys."""
     if isinstance(tree, dict):
         for key, value in tree.items():
-            yield _short(b"k" + key.encode())
+            yield _shortened(b"k" + key.encode())
             yield from _json_terms(value, element=False)
     elif isinstance(tree, list | tuple):
         for value in tree:
             yield from _json_terms(value)
     elif element and isinstance(tree, str):
-        yield _short(b"k" + tree.encode())
+        yield _shortened(b"k" + tree.encode())
     else:
-        yield _short(_scalar(tree))
+        yield _shortened(_scalar(tree))
 
 
 def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
@@ -104,7 +104,7 @@ def _json_paths(tree: Any, path: bytes = b"") -> Iterator[bytes]:
 
 
 def _has_key(_context: Any, key: str) -> KeyQuery:
-    return Term(_short(b"k" + key.encode()))
+    return Term(_shortened(b"k" + key.encode()))
 
 
 def _has_keys(combine: Callable[[Iterable[KeyQuery]], KeyQuery]) -> QueryBuilder:
@@ -202,7 +202,7 @@ def _array(column: IndexedType) -> Terms:
     encode = key_encoder([(element_of(column.type_oid), False, False)])
 
     def terms(value: Any) -> Iterable[bytes]:
-        return [_short(encode((item,))) for item in value.elements if item is not None]
+        return [_shortened(encode((item,))) for item in value.elements if item is not None]
 
     def of_query(tree: tuple[Any, ...], depth: int = 0) -> KeyQuery:
         """Convert an intarray query_int to a key query."""
@@ -224,8 +224,8 @@ def _array(column: IndexedType) -> Terms:
 
 def _hstore_terms(value: Sequence[tuple[str, str | None]]) -> Iterator[bytes]:
     for key, item in value:
-        yield _short(b"k" + key.encode())
-        yield _short(b"v" + (key if item is None else f"{key}\0{item}").encode())
+        yield _shortened(b"k" + key.encode())
+        yield _shortened(b"v" + (key if item is None else f"{key}\0{item}").encode())
 
 
 @operator_class("gin_hstore_ops", "gist_hstore_ops")
@@ -257,7 +257,7 @@ class ScalarTerms(OperatorClass):
         self._serves_bounds = sorted_terms or not needs_sorted_terms(type_oid)
 
     def key(self, value: Any) -> bytes:
-        return _short(self._encode((value,)), self._kept)
+        return _shortened(self._encode((value,)), self._kept)
 
     def strategy(self, operator: Operator) -> Strategy | None:
         if operator.comparison in (0, EQUAL) or not self._serves_bounds:
@@ -302,40 +302,40 @@ def _paths(path: str) -> list[str]:
 
 def _ltree_terms(path: str) -> Iterable[bytes]:
     """The terms of an ltree: its ancestors and the path itself."""
-    return [*(b"a" + above.encode() for above in _paths(path)), _short(b"e" + path.encode())]
+    return [*(b"a" + ancestor.encode() for ancestor in _paths(path)), _shortened(b"e" + path.encode())]
 
 
-def _below(_context: Any, path: str) -> KeyQuery:
+def _descendants_query(_context: Any, path: str) -> KeyQuery:
     return Term(b"a" + path.encode()) if path else None
 
 
-def _above(_context: Any, path: str) -> KeyQuery:
-    return either(Term(_short(b"e" + known.encode())) for known in ("", *_paths(path)))
+def _ancestors_query(_context: Any, path: str) -> KeyQuery:
+    return either(Term(_shortened(b"e" + ancestor.encode())) for ancestor in ("", *_paths(path)))
 
 
-def _matching(context: Any, query: str) -> KeyQuery:
+def _lquery_query(context: Any, query: str) -> KeyQuery:
     """Return a key query for all paths that start with the leading literal labels of an lquery pattern."""
     plain = takewhile(lambda label: label.replace("_", "a").isalnum(), query.split("."))
-    return _below(context, ".".join(plain))
+    return _descendants_query(context, ".".join(plain))
 
 
-def _matching_any(context: Any, queries: Any) -> KeyQuery:
-    return either(_matching(context, query) for query in each(queries.elements) if query is not None)
+def _any_lquery_query(context: Any, queries: Any) -> KeyQuery:
+    return either(_lquery_query(context, query) for query in each(queries.elements) if query is not None)
 
 
 @operator_class("gist_ltree_ops")
 def _ltree(_column: IndexedType) -> Terms:
     asks: dict[tuple[str, int], QueryBuilder] = {
-        ("ltree_risparent", 0): _below,
-        ("ltree_isparent", 1): _below,
-        ("ltree_isparent", 0): _above,
-        ("ltree_risparent", 1): _above,
-        ("ltree_eq", 0): lambda _context, path: Term(_short(b"e" + path.encode())),
-        ("ltree_eq", 1): lambda _context, path: Term(_short(b"e" + path.encode())),
-        ("lt_q_regex", 0): _matching_any,
-        ("lt_q_rregex", 1): _matching_any,
-        ("ltq_regex", 0): _matching,
-        ("ltq_rregex", 1): _matching,
+        ("ltree_risparent", 0): _descendants_query,
+        ("ltree_isparent", 1): _descendants_query,
+        ("ltree_isparent", 0): _ancestors_query,
+        ("ltree_risparent", 1): _ancestors_query,
+        ("ltree_eq", 0): lambda _context, path: Term(_shortened(b"e" + path.encode())),
+        ("ltree_eq", 1): lambda _context, path: Term(_shortened(b"e" + path.encode())),
+        ("lt_q_regex", 0): _any_lquery_query,
+        ("lt_q_rregex", 1): _any_lquery_query,
+        ("ltq_regex", 0): _lquery_query,
+        ("ltq_rregex", 1): _lquery_query,
     }
     return Terms(_ltree_terms, asks, exclusion_operators=("=",))
 
@@ -360,7 +360,7 @@ def _search(_context: Any, query: str) -> KeyQuery:
     return _asked(parse_query(query))
 
 
-def _asks_for_any_word(query: str) -> bool:
+def _is_or_of_words(query: str) -> bool:
     """Whether a query consists only of words and ORs. The index stores neither weights nor positions."""
     left = [parse_query(query)]
     while left:
@@ -374,4 +374,4 @@ def _asks_for_any_word(query: str) -> bool:
 
 @operator_class("tsvector_ops")
 def _text_search(_column: IndexedType) -> Terms:
-    return Terms(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}, _asks_for_any_word)
+    return Terms(_lexemes, {("ts_match_vq", 0): _search, ("ts_match_qv", 1): _search}, _is_or_of_words)

@@ -21,16 +21,16 @@ def column_keys(texts: pa.Array, order: str) -> pa.Array:
     """The key of each text, and NULL for NULL."""
     texts = texts.cast(pa.string())
     if order != WEIGHTS:
-        return _one_by_one(texts, order)
+        return _keys_per_value(texts, order)
     is_plain = pc.and_(pc.string_is_ascii(texts), pc.less(pc.binary_length(texts), _LENGTH_LIMIT)).fill_null(_FALSE)
     if not is_plain.false_count:
         return _ascii_keys(texts)
     others = pc.invert(is_plain)
     plain = _ascii_keys(pc.if_else(is_plain, texts, ""))
-    return pc.replace_with_mask(plain, others, _one_by_one(texts.filter(others), order))
+    return pc.replace_with_mask(plain, others, _keys_per_value(texts.filter(others), order))
 
 
-def _one_by_one(texts: pa.Array, order: str) -> pa.Array:
+def _keys_per_value(texts: pa.Array, order: str) -> pa.Array:
     encoded = texts.dictionary_encode()
     return pa.array(map(text_key(order), encoded.dictionary.to_pylist()), pa.binary()).take(encoded.indices)
 
