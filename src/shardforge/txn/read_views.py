@@ -10,6 +10,8 @@ row versions from garbage collection, until the view is closed.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from shardforge.ids import Timestamp
@@ -130,3 +132,18 @@ class PresentView(ReadView):
         self.snapshot = self.snapshot or None  # a transaction that had not read yet keeps this snapshot
         super().leave()
         self.close()
+
+
+@contextmanager
+def at_own_isolation(transaction: Transaction) -> Iterator[None]:
+    """Return to the transaction's isolation level and snapshot for a while, if the current view is a `PresentView`."""
+    view = transaction.view
+    if not isinstance(view, PresentView):
+        yield
+        return
+    view.leave()
+    try:
+        yield
+    finally:
+        view.snapshot = Timestamp(0)
+        view.enter()

@@ -82,6 +82,23 @@ async def test_a_rewrite_keeps_the_rows_that_its_trigger_writes(session: Session
     assert await run(session, "SELECT count(*), min(a) FROM t") == [(1002, 0)]
 
 
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+async def test_a_rewrite_s_trigger_keeps_the_isolation_level(one: Session, two: Session, level: str) -> None:
+    script = """CREATE TABLE t (a int); CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);
+        CREATE FUNCTION count_up() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+            RAISE NOTICE '%', (SELECT n FROM counter); UPDATE counter SET n = n + 1;
+        END $$;
+        CREATE EVENT TRIGGER counting ON table_rewrite EXECUTE FUNCTION count_up()"""
+    await run_script(one, script)
+    await run_each(one, f"BEGIN ISOLATION LEVEL {level}", "TABLE counter")
+    await run(two, "UPDATE counter SET n = 10")
+    assert (await answer(one, "ALTER TABLE t ALTER a TYPE bigint"), told(one)) == ("40001", ["0"])
+    await run_each(one, "ROLLBACK", f"BEGIN ISOLATION LEVEL {level}", "TABLE counter")
+    await run(two, "INSERT INTO t VALUES (1)")
+    await run_each(one, "ALTER TABLE t ALTER a TYPE bigint", "COMMIT")
+    assert await run(two, "SELECT * FROM t, counter") == [(1, 11)], "the rewrite itself must see the newest rows"
+
+
 async def test_a_rewrite_for_an_access_method_is_unsupported(session: Session) -> None:
     await run(session, "CREATE MATERIALIZED VIEW m AS SELECT 1")
     assert await answer(session, "ALTER MATERIALIZED VIEW m SET ACCESS METHOD heap") == "0A000"

@@ -22,6 +22,7 @@ from shardforge.sql.parse import Node
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
+from shardforge.txn.read_views import at_own_isolation
 
 
 class Event:
@@ -81,8 +82,10 @@ async def run(session: SessionState, statement: Node, execute: Callable[[], Awai
 async def _before_rewrite(session: SessionState, tag: str, table: int, reason: int) -> None:
     event = Event(session, REWRITE, tag)
     event.table, event.reason = table, reason
-    await _fire(session, event)
-    session.transaction().begin_statement()  # the rewrite must see the rows that the triggers wrote
+    transaction = session.transaction()
+    with at_own_isolation(transaction):  # only the DDL itself works at READ COMMITTED
+        await _fire(session, event)
+    transaction.begin_statement()  # the rewrite must see the rows that the triggers wrote
 
 
 def _triggers(session: SessionState, event: str, tag: str) -> list[EventTrigger]:
