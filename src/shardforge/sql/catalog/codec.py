@@ -26,11 +26,12 @@ import msgspec
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import StorageError
 from shardforge.sql.catalog.descriptors import (
+    Database,
     Role,
     Table,
 )
 from shardforge.sql.catalog.kinds import BY_STRUCT, Descriptor
-from shardforge.sql.catalog.roles import with_legacy_superuser
+from shardforge.sql.catalog.roles import has_trigger_switch, with_legacy_superuser, without_trigger_switch
 from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.versions import NEWEST, ClusterVersion
 
@@ -162,9 +163,12 @@ def encode_row(database_id: int, descriptor: Descriptor, version: ClusterVersion
 
 def decode_row(data: bytes) -> tuple[int, Descriptor]:
     """Decode a row into (database id, descriptor). Raises StorageError if the bytes are not a valid row."""
-    data = data[1:] if data[:1] in _MARKS.values() else data
+    mark = data[:1] if data[:1] in _MARKS.values() else b""
+    data = data[len(mark) :]
     try:
         found: Descriptor = _DECODERS[data[:1]].decode(data[5:])
     except (KeyError, msgspec.DecodeError) as failure:
         raise StorageError(f"a catalog row cannot be read: {failure}", "XX001") from failure
+    if isinstance(found, Role | Database) and mark < _MARKS[ClusterVersion.V0_7] and has_trigger_switch(found):
+        found = without_trigger_switch(found)
     return int.from_bytes(data[1:5], "big"), with_legacy_superuser(found) if isinstance(found, Role) else found

@@ -9,6 +9,7 @@ Source: PostgreSQL 15, src/include/catalog/pg_authid.dat; src/backend/utils/adt/
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -127,6 +128,29 @@ def with_legacy_superuser(role: Role) -> Role:
     Such a role was unrestricted in that release. Other roles are returned unchanged.
     """
     return role if role.checked or role.superuser or not role.login else replace(role, superuser=True)
+
+
+def has_trigger_switch(descriptor: object) -> bool:
+    """Whether a role or a database stores a value of the setting `event_triggers`."""
+    if isinstance(descriptor, Database):
+        return any(map(_is_trigger_switch, chain.from_iterable(descriptor.settings.values())))
+    return isinstance(descriptor, Role) and any(map(_is_trigger_switch, descriptor.settings))
+
+
+def without_trigger_switch(holder: Role | Database) -> Role | Database:
+    """Remove `event_triggers` from the settings. Releases up to 0.6.0 ignored it, and let any role store it."""
+    if isinstance(holder, Role):
+        return replace(holder, settings=_other_settings(holder.settings))
+    remaining = {role: _other_settings(settings) for role, settings in holder.settings.items()}
+    return replace(holder, settings={role: settings for role, settings in remaining.items() if settings})
+
+
+def _other_settings(settings: dict[str, str]) -> dict[str, str]:
+    return {name: value for name, value in settings.items() if not _is_trigger_switch(name)}
+
+
+def _is_trigger_switch(name: str) -> bool:
+    return name.lower() == "event_triggers"
 
 
 def session_defaults(database: Database | None, role: Role) -> dict[str, str]:

@@ -9,8 +9,10 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Database, Role
 from shardforge.sql.session.session import Session
-from shardforge.versions import OLDEST, VersionGate
+from shardforge.versions import NEWEST, OLDEST, VersionGate
 from tests.inprocess import answer, failure, run, run_each, run_script, running_node, session_of
 from tests.locks import begin_waiting
 from tests.three_nodes import Three, until
@@ -29,6 +31,8 @@ LISTING = """CREATE FUNCTION list() RETURNS event_trigger LANGUAGE plpgsql AS $$
         END LOOP;
     END $$;
     CREATE EVENT TRIGGER listing ON ddl_command_end EXECUTE FUNCTION list()"""
+OFF = {"event_triggers": "off"}
+KEPT = {"work_mem": "8MB"}
 
 
 def told(session: Session) -> list[str]:
@@ -118,6 +122,20 @@ async def test_only_a_superuser_can_switch_triggers_off(session: Session) -> Non
     assert await answer(session, "CREATE TABLE t ()") == "P0001"
     await run_each(session, "SET event_triggers = false", "CREATE TABLE t ()", "RESET event_triggers")
     assert await answer(session, "DROP TABLE t") == "P0001"
+
+
+@pytest.mark.parametrize(
+    ("stored", "cleaned"),
+    [
+        (Role(1, "ann", login=False, settings=OFF | KEPT), Role(1, "ann", login=False, settings=KEPT)),
+        (Database(1, "hers", settings={0: OFF | KEPT, 1: OFF}), Database(1, "hers", settings={0: KEPT})),
+    ],
+)
+def test_the_switch_is_discarded_if_any_role_could_have_stored_it(stored: Role | Database, cleaned: object) -> None:
+    row = codec.encode_row(0, stored, NEWEST)
+    assert codec.decode_row(row) == (0, stored)
+    for mark in (b"6", b"5", b""):
+        assert codec.decode_row(mark + row[1:]) == (0, cleaned)
 
 
 async def test_a_function_cannot_switch_triggers_off_for_its_creator(session: Session) -> None:
@@ -215,3 +233,5 @@ async def test_event_triggers_wait_for_the_cluster_version(session: Session, mon
     error = await failure(session, "CREATE EVENT TRIGGER e ON sql_drop EXECUTE FUNCTION tell()")
     assert error.sqlstate == "55000"
     assert error.message == "event triggers cannot be used until the cluster's version is 0.7"
+    for holder in ("ROLE", "DATABASE"):
+        assert await answer(session, f"ALTER {holder} shardforge SET event_triggers = off") == "55000"

@@ -19,6 +19,7 @@ from msgspec.structs import FieldInfo, fields, replace
 
 from shardforge.sql.catalog.expressions.contexts import needs_version_0_7
 from shardforge.sql.catalog.kinds import BY_STRUCT
+from shardforge.sql.catalog.roles import has_trigger_switch
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 Sought = Callable[[Declared], bool]
@@ -33,6 +34,8 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
         used.append((Declared(kind.since, copied=True), f"{kind.word}s"))
     if needs_version_0_7(descriptor):
         used.append((Declared(ClusterVersion.V0_7, copied=True), "an expression with bindings"))
+    if has_trigger_switch(descriptor):  # the version mark shows that a superuser stored it
+        used.append((Declared(ClusterVersion.V0_7, copied=True), 'a default for "event_triggers"'))
     since, name = max(((declared.since, name) for declared, name in used), default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)
