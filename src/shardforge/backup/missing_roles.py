@@ -1,4 +1,4 @@
-"""Handles the roles of restored objects that the cluster lacks, or that have more privileges there. PURE.
+"""Handles the roles of restored objects that the cluster lacks, or that have other privileges there. PURE.
 
 Views and SECURITY DEFINER routines run with their owner's privileges, and restrictive policies depend on role
 memberships. So a missing role is neither replaced by another nor omitted. It is created, without any privileges of its
@@ -20,9 +20,11 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Policy, Role, Routine, Table, View
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.large_objects import METADATA
+from shardforge.sql.catalog.named_objects import EventTrigger
 from shardforge.sql.catalog.roles import PREDEFINED, inherits
 from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.stored.references import ROLES, Kind, pruned, references
+from shardforge.sql.types import oids
 
 
 def roles_to_create(
@@ -64,6 +66,19 @@ def check_owner(found: Descriptor, backup_roles: Mapping[int, Role], namesakes: 
             "42501",
             hint="Take that attribute from the role, or rename the role, until the restore has ended.",
         )
+
+
+def check_trigger_owner(found: Descriptor, backup_roles: Mapping[int, Role], namesakes: Mapping[int, Role]) -> None:
+    """Raise 42501 if an ordinary role would gain control of an event trigger, which runs in superusers' sessions."""
+    if not isinstance(found, EventTrigger | Routine) or found.owner not in namesakes:
+        return
+    if isinstance(found, Routine) and found.result_type != oids.EVENT_TRIGGER:
+        return
+    old, new = backup_roles[found.owner], namesakes[found.owner]
+    if old.superuser and not new.superuser and old.id not in without_memberships(backup_roles, namesakes):
+        reason = f'its owner "{new.name}" has SUPERUSER in the backup, but not here'
+        hint = "Make that role a superuser, or rename it."
+        raise QueryError(f"{described(found)} would go to an ordinary role: {reason}", "42501", hint=hint)
 
 
 def _acts_as_owner(found: Table | View | Routine) -> bool:

@@ -26,6 +26,7 @@ from shardforge.backup.borrowing import LentType, lent_types
 from shardforge.backup.missing_roles import (
     LostMemberships,
     check_owner,
+    check_trigger_owner,
     roles_to_create,
     without_memberships,
     without_unknown_roles,
@@ -262,6 +263,7 @@ class Planner:
         adjusted = [self._lost.with_restrictions_kept(without_unknown_roles(one, self._roles), oids) for one in objects]
         for found in adjusted:
             check_owner(found, self._contents.roles, self._namesakes)
+            check_trigger_owner(found, self._contents.roles, self._namesakes)
             await renumber(self._catalog, found, oids)
         for found in adjusted:
             self._add(0 if isinstance(found, Role | Database) else database, found, oid_map.descriptor(found))

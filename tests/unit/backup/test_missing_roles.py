@@ -74,6 +74,21 @@ async def test_a_view_does_not_go_to_a_more_powerful_namesake(attribute: str) ->
         await other.restore(name="copy")
 
 
+@pytest.mark.parametrize("owned", ["EVENT TRIGGER watching", "FUNCTION watch"])
+async def test_an_event_trigger_does_not_go_to_an_ordinary_namesake(owned: str) -> None:
+    made = f"""CREATE ROLE admin SUPERUSER;
+        CREATE FUNCTION watch() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+        CREATE EVENT TRIGGER watching ON sql_drop EXECUTE FUNCTION watch(); ALTER {owned} OWNER TO admin"""
+    async with backed_up(made) as site, elsewhere(site) as other:
+        await other.restore(name="first")
+        await other.restore(name="second")  # the role that the first restore has created cannot log in
+        await run(other.session, "ALTER ROLE admin LOGIN")
+        with pytest.raises(DatabaseError, match='its owner "admin" has SUPERUSER in the backup, but not here'):
+            await other.restore(name="third")
+        await run(other.session, "ALTER ROLE admin SUPERUSER")
+        await other.restore(name="third")
+
+
 async def test_a_role_that_is_created_during_a_restore_makes_it_plan_again() -> None:
     async with backed_up(NOTES) as site, elsewhere(site) as other:
         with patch.object(other.cluster, "finish_restore", side_effect=EOFError), pytest.raises(EOFError):
