@@ -149,6 +149,16 @@ REASSIGN OWNED BY event_root TO event_ann
 ---
 DROP ROLE event_root
 ---
+ALTER ROLE event_root NOSUPERUSER
+---
+ALTER EVENT TRIGGER opening OWNER TO event_root
+---
+CREATE EXTENSION citext
+---
+ALTER EXTENSION citext ADD EVENT TRIGGER opening
+---
+ALTER EXTENSION citext DROP EVENT TRIGGER opening
+---
 ALTER EVENT TRIGGER absent DISABLE
 ---
 ALTER EVENT TRIGGER opening RENAME TO closing

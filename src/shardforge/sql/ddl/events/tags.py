@@ -56,8 +56,9 @@ def _fires(tag: str, version: int) -> bool:
 
 def fires_triggers(statement: Node, version: int) -> bool:
     """Whether a utility statement fires event triggers, in a database that reports this PostgreSQL version."""
-    (node,) = statement.values()
-    return _fires(command_name(statement), version) and node.get("objtype") not in _EXEMPT_KINDS
+    ((name, node),) = statement.items()
+    is_exempt = node.get("objtype") in _EXEMPT_KINDS and name != "AlterExtensionContentsStmt"
+    return _fires(command_name(statement), version) and not is_exempt
 
 
 def check_tag(event: str, written: str, version: int) -> None:

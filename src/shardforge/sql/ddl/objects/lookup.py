@@ -260,7 +260,7 @@ def _check_may_own(ddl: Ddl, found: Any, owner: int) -> None:
 
 async def change_fields(ddl: Ddl, found: Located, /, *others: Located, **fields: Any) -> None:
     """Store objects with new values in some fields. Each has a different holder. Raises: 42501."""
-    if "owner" in fields:
+    if "owner" in fields and fields["owner"] != found.part.owner:
         _check_may_own(ddl, found.part, fields["owner"])
     changed = [next_version(with_fields(one, **fields)) for one in (found, *others)]
     access = ddl.ctx.access
