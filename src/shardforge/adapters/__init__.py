@@ -5,7 +5,7 @@ simulator has its own implementations. `logs`, `metrics` and `tracing` export te
 `standard_streams` write through a `log_writer` into `log_sinks`. `alarm`, `collector`, `files` and `recursion` set up
 the process: preemption, garbage collection, and the limits on open files and stack size. `cycles` and `frozen` free the
 garbage among frozen objects (`gc.freeze`), which regular collections skip. `long_turns` reports what has blocked the
-event loop.
+event loop. `abc_caches` works around a race in the interpreter.
 
 Invariant: only `node` and `cli` import this package. The layers below them do all I/O through the ports, which lets the
 simulator run them unchanged.

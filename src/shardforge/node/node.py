@@ -14,6 +14,7 @@ import logging
 from collections.abc import Sequence
 
 from shardforge import __version__
+from shardforge.adapters.abc_caches import isolate_abc_caches
 from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.cluster.names import label
 from shardforge.config import Config, ConfigError
@@ -108,6 +109,7 @@ class Node:
         """Validate the configuration, and create what the node needs before it has an id."""
         config, environment = self.config, self.environment
         allow_nested_routines()
+        isolate_abc_caches()
         await read_first_password(config.security)  # fail early if the file is unreadable
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
