@@ -9,7 +9,7 @@ from typing import Final
 
 from shardforge.sql.catalog.descriptors import Role, Routine, Schema, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
-from shardforge.sql.catalog.kinds import Relation, word_of
+from shardforge.sql.catalog.kinds import Relation, kind_name
 from shardforge.sql.catalog.named_objects import NamedObject, method_of
 from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -24,7 +24,7 @@ _QUALIFIED: Final = re.compile(rf'(?:({_QUOTED}|[^".]+)\.)?({_QUOTED}|[^".]+)')
 
 def described(found: Object) -> str:
     """Describe an object for use in a notice."""
-    return f'{word_of(found)} "{found.name}"'
+    return f'{kind_name(found)} "{found.name}"'
 
 
 def password_notices(existing: Role, restored: Role) -> list[str]:

@@ -250,14 +250,14 @@ def declared_kind(found: object) -> ObjectKind:
     return BY_STRUCT[Index if isinstance(found, IndexRelation) else type(found)]
 
 
-def word_of(found: object) -> str:
+def kind_name(found: object) -> str:
     """The word for an object's kind in messages."""
     return declared_kind(found).word
 
 
 def unsupported_for(relation: Relation) -> str:
     """PostgreSQL's detail for an operation that this kind of relation does not support."""
-    word = "system table" if isinstance(relation, VirtualTable) else word_of(relation)
+    word = "system table" if isinstance(relation, VirtualTable) else kind_name(relation)
     return f"This operation is not supported for {'indexes' if word == 'index' else word + 's'}."
 
 

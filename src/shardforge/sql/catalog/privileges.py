@@ -32,7 +32,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.grants import DEFAULTS, MAINTAIN, MAINTAIN_SINCE, AccessList, Grant, as_shown, spelled_out
-from shardforge.sql.catalog.kinds import BY_STRUCT, word_of
+from shardforge.sql.catalog.kinds import BY_STRUCT, kind_name
 from shardforge.sql.catalog.named_objects import (
     NamedObject,
 )
@@ -163,7 +163,7 @@ class Need(NamedTuple):
 
 def denied(found: Securable, name: str = "") -> QueryError:
     """The 42501 error for a missing privilege."""
-    word = "aggregate" if isinstance(found, Routine) and found.kind == "a" else word_of(found)
+    word = "aggregate" if isinstance(found, Routine) and found.kind == "a" else kind_name(found)
     return QueryError(f"permission denied for {word} {name or found.name}", "42501")
 
 
@@ -256,7 +256,7 @@ class Access:
         """Raises: 42501 unless the role has MAINTAIN on the relation. The message names `index`, if given."""
         if not self.maintains(found):
             has_maintain = self.catalog.database.postgresql_version >= MAINTAIN_SINCE
-            what = f"index {index}" if index else f"{word_of(found)} {found.name}"
+            what = f"index {index}" if index else f"{kind_name(found)} {found.name}"
             raise QueryError(f"permission denied for {what}" if has_maintain else f"must be owner of {what}", "42501")
 
     def owns(self, found: Owned) -> bool:
@@ -266,7 +266,7 @@ class Access:
     def require_owner(self, found: Owned) -> None:
         """Raises: 42501 unless the role has the privileges of the object's owner."""
         if not self.owns(found):
-            raise QueryError(f"must be owner of {word_of(found)} {self._display_name(found)}", "42501")
+            raise QueryError(f"must be owner of {kind_name(found)} {self._display_name(found)}", "42501")
 
     def _display_name(self, found: Owned) -> str:
         """An object's name for messages. Functions and types outside the search path are schema-qualified."""

@@ -28,7 +28,9 @@ class Referrers:
         before: SharedMap[int, Any] = other.objects if other else SharedMap()
         for oid in objects.changed_keys(before):
             yield_point()
-            old, new = (references_of(_descriptor(some[oid])) if oid in some else () for some in (before, objects))
+            old, new = (
+                references_of(_descriptor(snapshot[oid])) if oid in snapshot else () for snapshot in (before, objects)
+            )
             move_member(self._users, oid, old, new)
 
     def of(self, keys: Iterable[object]) -> list[Any]:

@@ -12,7 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import CompositeType, Domain
-from shardforge.sql.catalog.kinds import BY_CATALOG, word_of
+from shardforge.sql.catalog.kinds import BY_CATALOG, kind_name
 from shardforge.sql.catalog.named_objects import method_of
 from shardforge.sql.catalog.object_names import is_visible, object_by_id
 from shardforge.sql.catalog.operator_classes import METHOD_NAMES
@@ -147,7 +147,7 @@ class Identities:
         if isinstance(relation, VirtualTable):
             kind, schema = "view" if relation.kind == "v" else "table", relation.schema
         else:
-            kind = "composite type" if isinstance(relation, CompositeType) else word_of(relation)
+            kind = "composite type" if isinstance(relation, CompositeType) else kind_name(relation)
             schema = self._schema(relation.schema_id)
         whole = self._qualified(kind, self._reader.name_by_id(oid) or "", schema, relation.name)
         if not address.column:
@@ -260,7 +260,7 @@ class Identities:
         target = self.existing(Address(kinds.OPERATOR if member.kind == "operator" else kinds.PROC, member.target))
         slot = f"{member.kind} {member.number}"
         return Identity(
-            word_of(member),
+            kind_name(member),
             f"{slot} ({', '.join(shown)}) of {family.description}:{target.description.removeprefix(member.kind)}",
             f"{slot} ({', '.join(types)}) of {family.identity}",
             (*family.names, str(member.number)),
@@ -278,7 +278,7 @@ class Identities:
         )
         description = f"publication of {listed.description} in publication {name}"
         identity = f"{listed.identity if is_table else listed.name} in publication {name}"
-        return Identity(word_of(found.part), description, identity, listed.names, (name,))
+        return Identity(kind_name(found.part), description, identity, listed.names, (name,))
 
     def _default_privileges(self, address: Address) -> Identity | None:
         found = locate(self._catalog, address)
@@ -292,7 +292,7 @@ class Identities:
             description, identity = f"{description} in {schema.description}", f"{identity} in schema {schema.identity}"
             names += schema.names
         objects = "tables" if entry.kind == "r" else _PLURALS[entry.kind]
-        return Identity(word_of(entry), description, f"{identity} on {objects}", names, (entry.kind,))
+        return Identity(kind_name(entry), description, f"{identity} on {objects}", names, (entry.kind,))
 
     def _large_object(self, address: Address) -> Identity | None:
         """A large object is a row rather than a descriptor, so its existence is not checked."""

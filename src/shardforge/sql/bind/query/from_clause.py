@@ -482,7 +482,7 @@ def _using_names(node: Node, left: list[RangeColumn], right: list[RangeColumn]) 
     return None
 
 
-def _only(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> RangeColumn:
+def _using_column(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> RangeColumn:
     found = [c for c in columns if c.name == name]
     if not found:
         raise scope.shared.error(f'column "{name}" specified in USING clause does not exist in {side} table', "42703")
@@ -507,7 +507,7 @@ def _bind_using(
         if name in seen:
             raise scope.shared.error(f'column name "{name}" appears more than once in USING clause', "42701")
         seen.add(name)
-        a, b = _only(scope, left, name, "left"), _only(scope, right, name, "right")
+        a, b = _using_column(scope, left, name, "left"), _using_column(scope, right, name, "right")
         x, y = scope.use(a, scope, None), scope.use(b, scope, None)
         test = coerce_to_target(scope, make_operator(scope, ("=",), x, y, None), oids.BOOL, -1, ASSIGNMENT)
         assert test is not None, "= yields boolean"

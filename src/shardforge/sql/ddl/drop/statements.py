@@ -8,7 +8,7 @@ from __future__ import annotations
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import kinds
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA
-from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, ObjectKind, word_of
+from shardforge.sql.catalog.kinds import BY_SYNTAX, IndexRelation, ObjectKind, kind_name
 from shardforge.sql.catalog.object_names import require_method
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.ddl.context import Ddl, Node
@@ -103,7 +103,7 @@ def _find(ddl: Ddl, kind: ObjectKind, item: Node, *, missing_ok: bool) -> Addres
     if isinstance(found, VirtualTable):
         raise system_catalog_error(found)
     if not is_of_kind(found, kind.syntax):
-        error, actual = wrong_kind_error(found, kind.word), word_of(found)
+        error, actual = wrong_kind_error(found, kind.word), kind_name(found)
         error.hint = f"Use DROP {actual.upper()} to remove {'an' if actual == 'index' else 'a'} {actual}."
         raise error
     return address_of(found)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Domain, Routine, Schema, Table, UserType, View
-from shardforge.sql.catalog.kinds import StoredRelation, declared_kind, word_of
+from shardforge.sql.catalog.kinds import StoredRelation, declared_kind, kind_name
 from shardforge.sql.catalog.named_objects import NamedObject, method_of
 from shardforge.sql.catalog.object_names import for_method
 from shardforge.sql.catalog.routine_parts import Operator
@@ -34,14 +34,14 @@ def check_available(ddl: Ddl, found: Located, name: str, schema: Schema | None =
     elif isinstance(part, NamedObject):
         method = method_of(part)
         if catalog.objects.named(type(part), 0 if home is None else home.id, name, method) is not None:
-            raise QueryError(f'{word_of(part)} "{name}"{for_method(method)} already exists{inside}', "42710")
+            raise QueryError(f'{kind_name(part)} "{name}"{for_method(method)} already exists{inside}', "42710")
     elif isinstance(holder, Domain) and part is not holder:
         if any(check.name == name for check in holder.checks):
             raise QueryError(f'constraint "{name}" for domain {shown_type(ddl, holder.id)} already exists', "42710")
     elif isinstance(holder, Table | View) and part is not holder:
         if name in parts_by_name(declared_kind(part), holder):
             word = "relation" if isinstance(part, Rule) else "table"
-            raise QueryError(f'{word_of(part)} "{name}" for {word} "{holder.name}" already exists', "42710")
+            raise QueryError(f'{kind_name(part)} "{name}" for {word} "{holder.name}" already exists', "42710")
     else:
         assert home is not None, "all other kinds belong to a schema"
         _check_in_schema(ddl, part, name, home, inside, is_moved=schema is not None)

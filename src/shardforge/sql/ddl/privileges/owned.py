@@ -41,14 +41,14 @@ async def dependents(ddl: Ddl, role: Role) -> list[str]:
         is_current = database.id == ddl.database_id
         catalog = ddl.catalog if is_current else ddl.store.current(database.name)
         edges = [edge for edge in _edges_to(catalog, (role.id,)) if is_current or edge.dependent.catalog != DATABASE]
-        said = [f"{_RELATIONSHIPS[edge.type]} {describe(catalog, ddl.search_path, edge.dependent)}" for edge in edges]
+        lines = [f"{_RELATIONSHIPS[edge.type]} {describe(catalog, ddl.search_path, edge.dependent)}" for edge in edges]
         for large in await large_objects_of(ddl, catalog, (role.id,)):
             word = "owner of" if large.owner == role.id else "privileges for"
-            said.append(f"{word} large object {large.oid}")
+            lines.append(f"{word} large object {large.oid}")
         if is_current:
-            found += said
-        elif said:
-            found.append(f"{len(said)} object{'s' * (len(said) > 1)} in database {database.name}")
+            found += lines
+        elif lines:
+            found.append(f"{len(lines)} object{'s' * (len(lines) > 1)} in database {database.name}")
     return found
 
 

@@ -318,8 +318,8 @@ class Exclusion(GuardedIndex):
         entries = self._entries
         query = term_query(entries.space, self._comparison.lookups(new.values, range(len(new.values))), run)
         row_keys = await reader.row_keys(query, run)
-        for some in portions([(b"", key) for key in each(row_keys)], READ_AT_ONCE):
-            for other in await self._read(some, run):
+        for batch in portions([(b"", key) for key in each(row_keys)], READ_AT_ONCE):
+            for other in await self._read(batch, run):
                 entry = entries.old_entries(other.row, run)[0].key
                 if entry not in skipped:
                     yield other._replace(entry=entry)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from shardforge.sql.catalog.descriptors import Database, Policy, Role, Routine, Schema, Table, Trigger, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.indexes import Index
-from shardforge.sql.catalog.kinds import BY_STRUCT, KIND_OF, Descriptor, word_of
+from shardforge.sql.catalog.kinds import BY_STRUCT, KIND_OF, Descriptor, kind_name
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
@@ -42,7 +42,7 @@ def named(catalog: CatalogSnapshot, found: Descriptor | VirtualTable) -> Named:
         return Named("VIEW" if found.kind == "v" else "TABLE", quote_qualified(found.schema, found.name))
     if isinstance(found, Role | Database | Schema | Extension):
         return Named(KIND_OF[type(found)].upper(), quote_identifier(found.name))
-    return Named(word_of(found).upper(), _qualified(catalog, found.schema_id, found.name))
+    return Named(kind_name(found).upper(), _qualified(catalog, found.schema_id, found.name))
 
 
 def _qualified(catalog: CatalogSnapshot, schema_id: int, name: str) -> str:
