@@ -17,13 +17,14 @@ from typing import Any
 
 @cache
 def isolate_abc_caches() -> None:
-    """Make each abstract class that is created from now on start with its own, empty caches."""
+    """Make each plain abstract class that is created from now on start with its own, empty caches."""
     create, new_caches = ABCMeta.__new__, type(vars(ABC)["_abc_impl"])
 
     def create_with_caches(
         metaclass: type[ABCMeta], name: str, bases: tuple[type, ...], namespace: dict[str, Any], /, **keywords: Any
     ) -> ABCMeta:
-        if type(namespace) is dict:  # a special namespace, such as an enum's, would treat the entry as a member
+        # Another metaclass, such as pydantic's, would take the entry for a field.
+        if metaclass is ABCMeta and all(type(base) in (type, ABCMeta) for base in bases):
             namespace = {**namespace, "_abc_impl": new_caches()}
         return create(metaclass, name, bases, namespace, **keywords)
 

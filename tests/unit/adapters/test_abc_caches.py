@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 PROGRAM = """
-import abc, enum, sys
+import abc, sys
 from collections.abc import Mapping
 
 import shardforge
@@ -26,14 +26,19 @@ abc._abc_init = interrupted
 import pyarrow
 
 
-class Both(abc.ABCMeta, enum.EnumMeta): ...
+class Collecting(type):
+    def __new__(metaclass, name, bases, namespace):
+        assert "_abc_impl" not in namespace
+        return super().__new__(metaclass, name, bases, namespace)
 
 
-class Colour(enum.Enum, metaclass=Both):
-    RED = 1
+class Both(abc.ABCMeta, Collecting): ...
 
 
-assert list(Colour) == [Colour.RED]
+class Model(metaclass=Both): ...
+
+
+abc.ABCMeta("Derived", (Model,), {})
 """
 
 
