@@ -58,7 +58,9 @@ class LibpqUpstreams:
 
         options |= libpq.restriction("", is_foreign=True, **options)
         try:
-            files = await read_side_file("the files of a subscription", partial(LibpqFiles, options))
+            files = await read_side_file(
+                "the files of a subscription", partial(LibpqFiles, options), release=LibpqFiles.close
+            )
         except StorageError as error:
             raise NetworkError(f"could not connect to the publisher: {error.message}", "08006") from None
         options |= files.parameters | {"replication": "database", "client_encoding": "UTF8"}

@@ -12,6 +12,7 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -77,14 +78,27 @@ class DaemonPool:
 _pools: Final[dict[str, DaemonPool]] = {}
 
 
-async def read_side_file[T](subject: str, read: Callable[[], T]) -> T:
-    """Run `read()` on a thread and return its result. An OSError or a timeout raises StorageError 58030."""
-    future = asyncio.wrap_future(_submit(subject, read))
+async def read_side_file[T](subject: str, read: Callable[[], T], *, release: Callable[[T], object] | None = None) -> T:
+    """Run `read()` on a thread and return its result. An OSError or a timeout raises StorageError 58030.
+
+    After a timeout or a cancellation `read` may still finish. `release` is then called with its result, on a thread.
+    """
+    call = _submit(subject, read)
+    future = asyncio.wrap_future(call)
     try:
         await asyncio.wait({future}, timeout=READ_SECONDS)
         return _result(subject, future)
+    except BaseException:
+        if release is not None:
+            call.add_done_callback(partial(_release_result, _pools[subject], release))
+        raise
     finally:
         future.cancel()
+
+
+def _release_result[T](pool: DaemonPool, release: Callable[[T], object], call: Future[T]) -> None:
+    if not call.cancelled() and call.exception() is None:
+        pool.submit(partial(release, call.result()))
 
 
 def read_side_file_now[T](subject: str, read: Callable[[], T]) -> T:

@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
@@ -146,7 +147,7 @@ class Gateway:
     async def _connected(self) -> socket.socket:
         """Connect to the server, starting one if there is none or its socket has been deleted."""
         folder = next(reversed(self._servers), None)
-        if folder is not None and (own := await read_side_file(SUBJECT, partial(_connect_unless_removed, folder))):
+        if folder is not None and (own := await _connect_unless_removed(folder)):
             return own
         async with self._starting:
             if self._stopping:
@@ -155,12 +156,12 @@ class Gateway:
                 if folder is not None:
                     log.warning("the socket of gRPC in %s was removed; recreating it", folder)
                 await self._start()
-        return await read_side_file(SUBJECT, partial(connect, next(reversed(self._servers))))
+        return await _connect(next(reversed(self._servers)))
 
     async def _start(self) -> None:
         service = (await self.blocking.run(_load_service))(self)
-        folder = await read_side_file(SUBJECT, make_folder)
-        self._aliases.append(alias := await read_side_file(SUBJECT, partial(Alias, folder)))
+        folder = await read_side_file(SUBJECT, make_folder, release=remove_folder)
+        self._aliases.append(alias := await read_side_file(SUBJECT, partial(Alias, folder), release=Alias.close))
         await service.start(alias.path)
         self._servers[folder] = service
 
@@ -183,11 +184,18 @@ class Gateway:
                 await read_side_file(SUBJECT, partial(remove_folder, folder))
 
 
-def _connect_unless_removed(folder: Path) -> socket.socket | None:
+async def _connect(folder: Path) -> socket.socket:
+    return await read_side_file(SUBJECT, partial(connect, folder), release=unpatched.Socket.close)
+
+
+async def _connect_unless_removed(folder: Path) -> socket.socket | None:
     try:
-        return connect(folder)
-    except FileNotFoundError, NotADirectoryError, PermissionError, ConnectionRefusedError:
-        return None
+        return await _connect(folder)
+    except StorageError as error:
+        causes = FileNotFoundError, NotADirectoryError, PermissionError, ConnectionRefusedError
+        if isinstance(error.__cause__, causes):
+            return None
+        raise
 
 
 def _load_service() -> type[Service]:

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import socket
 import sys
 import tempfile
+import threading
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.server.grpc import folder as folders
+from shardforge.server.grpc import gateway
 from shardforge.server.grpc.folder import PREFIX, SOCKET, connect, make_folder
 from tests.asynchronous import given_by
 from tests.grpc_node import check, gateway_of
 from tests.grpc_sql import Rpc
+from tests.peers import until
 
 
 @pytest.fixture
@@ -92,3 +98,21 @@ async def test_grpcio_leaves_its_socket_to_a_thread_when_it_stops(node, client, 
     monkeypatch.setattr("shardforge.server.grpc.gateway.remove_folder", remove)
     await gateway_of(node).stop(0)
     assert found == [True]
+
+
+@given_by(check)
+async def test_the_socket_of_a_cancelled_connection_is_closed(node, client):
+    await client.execute("SELECT 1")
+    opened, may_finish = [], threading.Event()
+
+    def slowly(folder):
+        opened.append(connect(folder))
+        may_finish.wait(60)
+        return opened[0]
+
+    with mock.patch.object(gateway, "connect", slowly):
+        connecting = asyncio.create_task(gateway_of(node)._connected())
+        await until(lambda: opened)
+        await cancel_all([connecting])
+    may_finish.set()
+    await until(lambda: opened[0].fileno() == -1)
