@@ -432,12 +432,11 @@ class Routines:
 
     async def fire_event(self, routine: Routine, event: str, tag: str) -> None:
         """Run an event trigger's function."""
+        await self._in_body(routine, partial(self._run_event, routine, event, tag))
 
-        async def run() -> None:
-            body = self._kept(routine, routine.id, partial(event_trigger_body, routine))
-            await self.run(Frame(body, self._host, self._host.context().eval, (event, tag)))
-
-        await self._in_body(routine, run)
+    async def _run_event(self, routine: Routine, event: str, tag: str) -> None:
+        body = self._kept(routine, routine.id, partial(event_trigger_body, routine))
+        await self.run(Frame(body, self._host, self._host.context().eval, (event, tag)))
 
     @contextmanager
     def in_key_action(self, owner: int) -> Iterator[None]:
