@@ -132,9 +132,11 @@ def address_by_oid(catalog: CatalogSnapshot, oid: int) -> Address | None:
         return _of_extension(oid)
     if catalog.routines.get(oid) is not None:
         return Address(kinds.PROC, oid)
-    found = catalog.objects.get(oid) or catalog.schema_by_id(oid) or catalog.relation_by_id(oid)
+    found = catalog.objects.get(oid) or catalog.schema_by_id(oid)
     if found is not None:
         return address_of(found)
+    if catalog.relation_by_id(oid) is not None:  # an index, or a system table, which has no descriptor
+        return Address(kinds.CLASS, oid)
     if oid in catalog.parts.row_types:  # release 0.1.0 took the oids of row types straight from the counter
         return Address(kinds.TYPE, oid)
     if oid in catalog.parts.constraints:
