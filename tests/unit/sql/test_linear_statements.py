@@ -168,3 +168,12 @@ async def test_changing_columns_reads_no_unrelated_tables(session: Session) -> N
         await run_script(session, migration)
         counts.append(await calls(run_script(session, migration), "shardforge.sql.ddl"))
     assert counts[1] < counts[0] + 90, counts
+
+
+async def test_a_new_column_does_not_search_the_others_for_references(session: Session) -> None:
+    counts = []
+    for width in (10, 110):
+        columns = ", ".join(f"c{n} int DEFAULT {n}" for n in range(width))
+        await run_script(session, f"CREATE TABLE t{width} ({columns}); ALTER TABLE t{width} ADD a int")
+        counts.append(await calls(run(session, f"ALTER TABLE t{width} ADD b int"), "shardforge.sql.stored.references"))
+    assert counts[1] < counts[0] + 100, counts

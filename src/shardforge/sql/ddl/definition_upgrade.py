@@ -95,7 +95,8 @@ async def convert_affected_definitions(ddl: Ddl) -> None:
     pairs = ((ddl.current(change, ddl.before), change.descriptor) for change in each(ddl.changes))
     changed = [(old, new) for old, new in pairs if old is not None and new is not None]
     renamed = [old for old, new in changed if _names(old) != _names(new) or _moved_operators(old, new)]
-    if not renamed:
+    legacy = unconverted(ddl.catalog, OLDEST) if renamed else []
+    if not legacy:
         return
     oids = {oid for old in renamed for oid in own_oids(old)}
     schemas = (ddl.before.schema_by_id(old.schema_id) for old in renamed if isinstance(old, Extension))
@@ -106,11 +107,7 @@ async def convert_affected_definitions(ddl: Ddl) -> None:
         is_used = holder.id in oids or any(oid in oids for _, oid in references(part))
         return is_used or any(word in text for word in words for text in _texts(part))
 
-    holders = [
-        one
-        for one in each(unconverted(ddl.catalog, OLDEST))
-        if any(is_concerned(one, part) for part in _legacy_parts(one))
-    ]
+    holders = [one for one in each(legacy) if any(is_concerned(one, part) for part in _legacy_parts(one))]
     conversion = _Conversion(ddl, ddl.before)
     for holder in holders:
         await conversion.store(holder)

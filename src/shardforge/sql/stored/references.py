@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, get_args, override
 
 from msgspec import Struct
@@ -318,6 +318,16 @@ def _some(shape: Shape) -> Shape:
     return lambda walk, items: tuple(new for item in items if (new := walk.attempt(shape, item)) is not None)
 
 
+def _sparse(shape: Shape) -> Shape:
+    """A tuple of hashable parts, most of which reference nothing. `mentions` skips those without a traversal."""
+    return lambda walk, parts: shape(walk, parts if walk.copies else filter(_has_mentions, parts))
+
+
+@lru_cache(maxsize=4096)
+def _has_mentions(part: Struct) -> bool:
+    return bool(mentions(part))
+
+
 def _at_least_one(shape: Shape) -> Shape:
     """A tuple from which items may be omitted, but not all of them, because an empty one has another meaning."""
     return lambda walk, items: _some(shape)(walk, items) or _every(shape)(walk, items)
@@ -427,7 +437,7 @@ _SECURABLE: Final[dict[str, Shape]] = _OBJECT | {"acl": _some(_PART)}
 _RELATION: Final[dict[str, Shape]] = _SECURABLE | {
     "type_oid": _OWN,
     "array_type_oid": _OWN,
-    "columns": _every(_PART),
+    "columns": _sparse(_every(_PART)),
     "column_acls": _values(_some(_PART)),
     "triggers": _some(_PART),
     "rules": _some(_PART),
@@ -448,8 +458,8 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "storage_id": _storage,
         "readable_from": _storage,
         "layouts": _CopiedOnly(_every(_every(_item(1, _FORMER)))),
-        "indexes": _some(_PART),
-        "checks": _some(_PART),
+        "indexes": _sparse(_some(_PART)),
+        "checks": _sparse(_some(_PART)),
         "foreign_keys": _some(_PART),
         "referenced_by": _BACK_LINKS,
         "query": _optional(_PART),
