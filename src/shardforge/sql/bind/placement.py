@@ -26,6 +26,7 @@ CLAUSES = {
     "default": "DEFAULT expressions",
     "index": "index expressions",
     "index_predicate": "index predicates",
+    "partition_key": "partition key expressions",
     "statistics": "statistics expressions",
     "generated": "column generation expressions",
     "window": "window definitions",

@@ -109,6 +109,8 @@ class Shared:
         """The domains of columns declared in a column definition list, and of subquery columns that a user-defined
         operator might compare.
         """
+        self.new_clause = ""
+        """The clause of the table expression being defined. Empty for queries and for stored expressions."""
         self.names_ctid = False
         self.silent = 0
         """The nesting depth of stored text.

@@ -339,6 +339,7 @@ def bind_table_expression(
     scope.namespace.append(_row_for_expression(expression, open_row(scope, table, table.name, ids), table, shared))
     stored = isinstance(expression, str)
     shared.silent += stored
+    shared.new_clause = "" if stored else clause
     node = stored_expression(expression) if isinstance(expression, str) else expression
     written = resolve_unknown(scope, bind_in(scope, node, clause), None)
     bound = ordered(written, shared, table)

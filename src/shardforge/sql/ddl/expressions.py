@@ -225,14 +225,15 @@ def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Ex
     return bound.text(), bound.expression
 
 
-def index_key(ddl: Ddl, table: Table, node: Node | str) -> tuple[int, str | None, int]:
-    """Return (column id, text, type) for an index expression. A bare column reference has no text."""
-    bound = _Bound(ddl, table, node, "index")
+def index_key(ddl: Ddl, table: Table, node: Node | str, clause: str = "index") -> tuple[int, str | None, int]:
+    """Return (column id, text, type) for an index or partition key expression. A bare column has no text."""
+    bound = _Bound(ddl, table, node, clause)
     expression = bound.expression
     refuse_virtual(table, columns_of(expression), "indexes")
     if isinstance(expression, tree.ColumnRef):
         return expression.column, None, expression.type
-    _require_immutable(_planned(ddl, expression), "functions in index expression must be marked IMMUTABLE")
+    what = clause.replace("_", " ")
+    _require_immutable(_planned(ddl, expression), f"functions in {what} expression must be marked IMMUTABLE")
     check_indexable(expression)
     return 0, bound.text(), expression.type
 

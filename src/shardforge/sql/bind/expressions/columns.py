@@ -208,7 +208,24 @@ def _is_stored(item: RangeItem) -> bool:
     return item.table is not None or isinstance(item, VirtualItem)
 
 
+def _check_system_column(scope: Scope, name: str, location: int | None) -> None:
+    """Reject a system column in a new expression of a table, which is computed before the row is stored."""
+    clause = scope.shared.new_clause
+    if clause in ("index", "index_predicate"):
+        raise QueryError("index creation on system columns is not supported", "0A000")
+    if clause == "statistics":
+        raise QueryError("statistics creation on system columns is not supported", "0A000")
+    if clause == "partition_key":
+        raise QueryError("partition key expressions cannot contain system column references", "42P17")
+    if clause == "generated" and name != "tableoid":
+        message = f'cannot use system column "{name}" in column generation expression'
+        raise scope.shared.error(message, "42P10", location)
+    if clause == "check" and name != "tableoid":
+        raise scope.shared.error(f'system column "{name}" reference in check constraint is invalid', "42P10", location)
+
+
 def _item_system_column(scope: Scope, home: Scope, item: RangeItem, name: str, location: int | None) -> Expression:
+    _check_system_column(scope, name, location)
     attnum, type_oid = SYSTEM_COLUMNS[name]
     scope.shared.names_ctid |= name == "ctid"
     if item.table is not None:

@@ -23,6 +23,7 @@ _FORBIDDEN = {
     "default": "DEFAULT expression",
     "index": "index expression",
     "index_predicate": "index predicate",
+    "partition_key": "partition key expression",
     "statistics": "statistics expression",
     "generated": "column generation expression",
     "parameter": "EXECUTE parameter",

@@ -43,7 +43,7 @@ from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewe
 from shardforge.sql.opclasses.base import UNKEYED
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
-from shardforge.sql.stored.chosen_names import index_names
+from shardforge.sql.stored.chosen_names import column_labels, index_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
@@ -155,13 +155,13 @@ def index_part(
     *,
     may_cast: bool = False,
     enforces: bool = True,
-    places_rows: bool = False,
+    partition_column: int = 0,
 ) -> IndexColumn:
     """Build an index column from an IndexElem.
 
     With `may_cast`, the operator class may belong to another type. `enforces` is false if the index only gives speed.
-    `places_rows` means that the column is part of a partition key, so its sort order determines which partition a row
-    goes to.
+    `partition_column` is the column's number if it is part of a partition key, where its sort order determines which
+    partition a row goes to.
     """
     descending = node.get("ordering") == "SORTBY_DESC"
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
@@ -179,7 +179,8 @@ def index_part(
         expressions.refuse_virtual(table, {column.id}, "indexes")
         column_id, type_oid = column.id, column.type_oid
     else:
-        column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
+        kind = "partition_key" if partition_column else "index"
+        column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"], kind)
     names = strings(node.get("opclass", []))
     reject_user_class(ddl.catalog, method, names, ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
@@ -189,6 +190,10 @@ def index_part(
     declared_type, type_oid = type_oid, part.type_oid
     if method not in ("btree", "hash"):
         _check_unordered(method, node, type_oid, sources)
+    elif type_oid in (oids.RECORD, oids.RECORD_ARRAY):
+        (label,) = column_labels(ddl.catalog, table, [part])
+        what = f"partition key column {partition_column}" if partition_column else f'column "{label}"'
+        raise QueryError(f"{what} has pseudo-type {format_type(type_oid)}", "42P16")
     else:
         require_keys(type_oid, method, enforces=enforces)
     if "collation" in node:
@@ -198,7 +203,7 @@ def index_part(
         own, below = collation_of_stored(expression, table, expressions.environment(ddl)), collation_below(table, part)
         default = ddl.catalog.database.text_order
         # A field selection or COLLATE clause may give the expression a collation other than that of its columns.
-        if order_of(own, default) != order_of(below, default) and (places_rows or is_nondeterministic(own)):
+        if order_of(own, default) != order_of(below, default) and (partition_column or is_nondeterministic(own)):
             part = replace(part, collation=own or "default")
     if names:
         options = read_class_options(node.get("opclassopts", []))

@@ -99,7 +99,8 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
         own = own_class(ddl.catalog, "hash", class_name, ddl.search_path)
         if own is not None:
             lookup_name(ddl, class_name)
-        part = index_part(ddl, table, element if own is None else {**element, "opclass": []}, "btree", places_rows=True)
+        indexed = element if own is None else {**element, "opclass": []}
+        part = index_part(ddl, table, indexed, "btree", partition_column=len(columns) + 1)
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
         if part.expression is not None:
