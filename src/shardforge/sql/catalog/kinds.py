@@ -255,10 +255,15 @@ def kind_name(found: object) -> str:
     return declared_kind(found).word
 
 
-def unsupported_for(relation: Relation) -> str:
+def unsupported_for(relation: Relation | CompositeType) -> str:
     """PostgreSQL's detail for an operation that this kind of relation does not support."""
-    word = "system table" if isinstance(relation, VirtualTable) else kind_name(relation)
-    return f"This operation is not supported for {'indexes' if word == 'index' else word + 's'}."
+    if isinstance(relation, IndexRelation):
+        plural = "indexes" if relation.table.partitioning is None else "partitioned indexes"
+    elif isinstance(relation, CompositeType):
+        plural = "composite types"
+    else:
+        plural = "system tables" if isinstance(relation, VirtualTable) else f"{kind_name(relation)}s"
+    return f"This operation is not supported for {plural}."
 
 
 class Change(NamedTuple):

@@ -33,7 +33,7 @@ from shardforge.sql.ddl.indexes.reindex import reindex
 from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target
 from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
-from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename
+from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename, security_label
 from shardforge.sql.ddl.operator_classes.statements import alter_family, create_class, create_family
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.privileges.grants import grant
@@ -119,6 +119,7 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "AlterTSDictionaryStmt": alter_dictionary,
     "TruncateStmt": truncate,
     "CommentStmt": comment,
+    "SecLabelStmt": security_label,
     "CreateRoleStmt": create_role,
     "AlterRoleStmt": alter_role,
     "AlterRoleSetStmt": alter_role_settings,

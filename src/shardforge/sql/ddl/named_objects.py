@@ -17,8 +17,8 @@ from shardforge.sql.ddl.names import lookup_name, schema_for_new, split_name
 def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
     """Resolve the name of a new object to (schema, name). Raises: 42501, 3F000, 0A000."""
     schema_name, name = split_name(ddl, names)
-    schema = schema_for_new(ddl, schema_name, name)
-    if schema.temporary_session:
+    schema = None if schema_name == "pg_temp" else schema_for_new(ddl, schema_name, name)  # it may not exist yet
+    if schema is None or schema.temporary_session:
         raise unsupported("an object of this kind in a temporary schema")
     return schema, name
 

@@ -72,9 +72,12 @@ def describe(catalog: CatalogSnapshot, search_path: Sequence[str], address: Addr
     return Identities(catalog, search_path).existing(address).description
 
 
-def generic_kind(class_oid: int) -> str:
+def generic_kind(catalog: CatalogSnapshot, address: Address) -> str:
     """The kind that pg_identify_object reports for a missing object."""
-    return {kinds.CLASS: "relation", kinds.PROC: "routine"}.get(class_oid) or BY_CATALOG[class_oid].word
+    if address.catalog == kinds.CLASS:
+        relation = Identities(catalog, ()).of(Address(kinds.CLASS, address.oid))
+        return "relation" if relation is None else f"{relation.kind} column"
+    return "routine" if address.catalog == kinds.PROC else BY_CATALOG[address.catalog].word
 
 
 class Identities:

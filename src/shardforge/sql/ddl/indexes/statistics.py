@@ -24,7 +24,8 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, creation_place, optional_object
-from shardforge.sql.ddl.names import checked_name, find_existing, schema_of, strings
+from shardforge.sql.ddl.names import checked_name, find, missing, schema_of, strings
+from shardforge.sql.ddl.objects.lookup import composite_named
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.expressions import columns_of
@@ -72,7 +73,10 @@ def _chosen_name(ddl: Ddl, table: Table, columns: Iterable[int], expressions: in
 
 
 async def _table(ddl: Ddl, node: Node) -> Table:
-    found = find_existing(ddl, node)
+    names = [node[field] for field in ("schemaname", "relname") if field in node]
+    found = find(ddl, node) or composite_named(ddl, names)
+    if found is None:
+        raise missing(ddl, node)
     if not isinstance(found, Table):
         raise QueryError(
             f'cannot define statistics for relation "{found.name}"', "42809", detail=unsupported_for(found)

@@ -108,7 +108,7 @@ def find_object(ddl: Ddl, syntax: str, target: Node) -> Address:
     if kind.field:
         if len(names) < 2:
             raise QueryError("column name must be qualified", "42601")
-        if syntax == "OBJECT_COLUMN" and (composite := _composite_type(ddl, names[:-1])) is not None:
+        if syntax == "OBJECT_COLUMN" and (composite := composite_named(ddl, names[:-1])) is not None:
             return _column(composite, names[-1])
         return find_part(ddl, kind, find_dotted(ddl, names[:-1]), names[-1])
     struct: Any = kind.struct
@@ -148,7 +148,7 @@ def _domain_constraint(ddl: Ddl, target: Node, name: str) -> Address:
     raise QueryError(f'constraint "{name}" for domain {shown_type(ddl, oid)} does not exist', "42704")
 
 
-def _composite_type(ddl: Ddl, names: list[str]) -> CompositeType | None:
+def composite_named(ddl: Ddl, names: list[str]) -> CompositeType | None:
     """The composite type that a relation's name resolves to, because the two kinds share a namespace."""
     found = ddl.catalog.row_type(ddl.catalog.user_type(*lookup_name(ddl, names), ddl.search_path))
     return found if isinstance(found, CompositeType) else None

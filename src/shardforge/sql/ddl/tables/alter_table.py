@@ -289,6 +289,9 @@ def _action(subtype: str) -> str:
     return _ACTIONS.get(subtype) or words.strip().upper()
 
 
+_INDEX_COMMANDS: Final = ("AT_SetStatistics", "AT_SetTableSpace", "AT_SetRelOptions", "AT_ResetRelOptions")
+
+
 async def _alter_other_relation(ddl: Ddl, found: View | Sequence | IndexRelation, commands: list[Node]) -> None:
     for command in commands:
         subtype = command["subtype"]
@@ -296,7 +299,7 @@ async def _alter_other_relation(ddl: Ddl, found: View | Sequence | IndexRelation
             await change_owner(ddl, address_of(found), ddl.role(command["newowner"]))
         elif isinstance(found, IndexRelation) and subtype == "AT_AttachPartition":
             await attach_index(ddl, found, command)
-        elif isinstance(found, IndexRelation):
+        elif isinstance(found, IndexRelation) and subtype in _INDEX_COMMANDS:
             await _alter_index(ddl, found, command)
         elif isinstance(found, Sequence) and subtype in ("AT_SetLogged", "AT_SetUnLogged"):
             await options.set_sequence_logged(ddl, found, unlogged=subtype == "AT_SetUnLogged")
@@ -321,8 +324,6 @@ async def _alter_index(ddl: Ddl, found: IndexRelation, command: Node) -> None:
     if command["subtype"] == "AT_SetTableSpace":
         await options.set_tablespace(ddl, found.table, command)
         return
-    if command["subtype"] not in ("AT_SetRelOptions", "AT_ResetRelOptions"):
-        raise unsupported(f"ALTER INDEX ... {_action(command['subtype'])}")
     table = await ddl.lock(found.table, TableLockMode.SHARE_UPDATE_EXCLUSIVE)
     indexes = tuple(
         replace(index, options=kept(changed_options(index.options, command, index=True)))

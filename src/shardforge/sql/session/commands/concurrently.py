@@ -92,15 +92,15 @@ async def _create_index(session: SessionState, node: Node) -> str:
 async def _drop_index(session: SessionState, node: Node) -> str | None:
     """Run DROP INDEX CONCURRENTLY. Returns None for indexes of temporary tables, which no other session uses."""
     _require_own_transaction(session, "DROP INDEX CONCURRENTLY")
+    if len(node["objects"]) > 1:
+        raise QueryError("DROP INDEX CONCURRENTLY does not support dropping multiple objects", "0A000")
     if node.get("behavior") == "DROP_CASCADE":
         raise QueryError("DROP INDEX CONCURRENTLY does not support CASCADE", "0A000")
-    found = dropped_indexes(Ddl(begin_ddl(session)), node)
-    if found and all(index.table.temporary_session for index in found):
-        return None
-    for index in found:
+    for index in dropped_indexes(Ddl(begin_ddl(session)), node):  # none if IF EXISTS skips it
+        if index.table.temporary_session:
+            return None
         if index.table.partitioning is not None:
             raise QueryError(f'cannot drop partitioned index "{index.name}" concurrently', "0A000")
-    for index in found:
         await _retire(session, partial(_retire_unused, index=index))
     return "DROP INDEX"
 

@@ -508,7 +508,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """An object's kind, schema, name and identity. Only the kind is known for a missing object. Raises: XX000."""
         found = self._identify(classid, oid, part)
         if found is None:
-            return generic_kind(classid), None, None, None
+            return generic_kind(self.snapshot, Address(classid, oid)), None, None, None
         schema, name = (None if one is None else quote_identifier(one) for one in (found.schema, found.name))
         return found.kind, schema, name, found.identity
 
@@ -516,7 +516,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """The arguments with which pg_get_object_address finds an object. Raises: XX000."""
         found = self._identify(classid, oid, part)
         if found is None:
-            return generic_kind(classid), None, None
+            return generic_kind(self.snapshot, Address(classid, oid)), None, None
         return found.kind, Array(found.names), Array(found.arguments)
 
     def _identify(self, classid: int, oid: int, part: int) -> Identity | None:
