@@ -10,7 +10,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_assign_value, exec_mov
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -24,11 +24,11 @@ from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression, OutputColumn, Param, SubscriptAssignment
 from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.routines.conversion import ParameterContext, as_row, converted
+from shardforge.sql.routines.conversion import ParameterContext, as_row, converted, shown
 from shardforge.sql.routines.extra_checks import extra_check, is_on
 from shardforge.sql.routines.fragments import Rows, domain_of, value_of, with_collations
 from shardforge.sql.routines.frame import Frame
-from shardforge.sql.routines.syntax import Fragment, Into, Target
+from shardforge.sql.routines.syntax import Dynamic, Fragment, Into, Target
 from shardforge.sql.routines.variables import Variable, domain_of_column, not_assigned, row_fields
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
@@ -276,17 +276,47 @@ def rows_for(frame: Frame, into: Into) -> int:
     return 2 if into.strict or is_on(frame.host.settings, "too_many_rows") else 1
 
 
-def put_into(frame: Frame, into: Into, found: Rows, *, changes: bool) -> None:
+def put_into(frame: Frame, into: Into, source: Fragment | Dynamic, found: Rows, *, changes: bool) -> None:
     """Assign a statement's row to INTO. Raises: P0002 or P0003 under STRICT, P0003 if DML returns several rows."""
     if not found.rows and into.strict:
-        raise QueryError("query returned no rows", "P0002")
+        raise QueryError("query returned no rows", "P0002", detail=_parameters_detail(frame, source, found))
     if len(found.rows) > 1:
         error = QueryError(
             "query returned more than one row",
             "P0003",
+            detail=_parameters_detail(frame, source, found),
             hint="Make sure the query returns a single row, or use LIMIT 1.",
         )
         if into.strict or changes:
             raise error
         extra_check(frame.host.settings, frame.host.notice, "too_many_rows", error)
     put_row(frame, into, found.columns, found.rows[0] if found.rows else None)
+
+
+def _parameters_detail(frame: Frame, source: Fragment | Dynamic, found: Rows) -> str:
+    """List a statement's parameters with their values, if `print_strict_params` is on."""
+    is_wanted = frame.body.prints_parameters
+    if is_wanted is None:
+        is_wanted = frame.host.settings.get("plpgsql.print_strict_params") == "on"
+    if not is_wanted:
+        return ""
+    parts = []
+    for name, value, type_oid in _parameters(frame, source, found):
+        text = "NULL" if value is None else "'" + shown(value, type_oid, frame.context).replace("'", "''") + "'"
+        parts.append(f"{name} = {text}")
+    return f"parameters: {', '.join(parts)}" if parts else ""
+
+
+def _parameters(frame: Frame, source: Fragment | Dynamic, found: Rows) -> Iterator[tuple[str, Any, int]]:
+    """Yield the name, value and type of each parameter. Variables come before fields."""
+    if isinstance(source, Dynamic):
+        for number, (value, type_oid) in enumerate(found.using, 1):
+            yield f"${number}", value, type_oid
+        return
+    for _, (slot, *positions) in sorted((len(path), path) for path in source.plan.used):
+        name, value, type_oid = frame.body.variables[slot].name or f"${slot + 1}", frame.values[slot], frame.types[slot]
+        for position in positions:  # a `record` variable has a value here, or the plan would not have fitted
+            fields = row_fields(frame.host.catalog, type_oid)
+            name, type_oid = (value.names[position], value.types[position]) if fields is None else fields[position][:2]
+            value = None if value is None else value[position]
+        yield name, value, type_oid

@@ -252,4 +252,5 @@ def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: B
         error.context = f'compilation of PL/pgSQL function "{name}" near line {line}'
         raise
     body.fragments, body.returns, body.preferred = parser.fragments, parser.returns, parser.preferred
+    body.prints_parameters = parser.prints_parameters
     body.shadowing, body.program = parser.shadowing, Program()

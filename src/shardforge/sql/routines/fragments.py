@@ -80,6 +80,8 @@ class Query:
     shapes: dict[int, Shape]
     statement: Statement
     origins: dict[int, Sequence[Any]]
+    used: set[tuple[int, ...]]
+    """The variables and fields that it refers to (see `VariableResolver`)."""
     domain: int = 0
     """The domain of its only column, once it has run as an expression."""
 
@@ -107,6 +109,8 @@ class Rows:
     """
     tag: str = ""
     """The command tag of a statement that returns no rows."""
+    using: Sequence[tuple[Any, int]] = ()
+    """The value and type of each parameter, if EXECUTE ran the statement."""
 
 
 def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
@@ -203,7 +207,7 @@ def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Qu
     check_volatility(frame, statement)
     resolver = meaning_of(frame, fragment)
     prepared = frame.host.prepare_parsed(_reporting_domains(frame, statement), frame.types, variables=resolver)
-    return Query(prepared, resolver.shapes, statement, resolver.origins)
+    return Query(prepared, resolver.shapes, statement, resolver.origins, resolver.used)
 
 
 def _reporting_domains(frame: Frame, statement: Statement) -> Statement:
@@ -393,6 +397,7 @@ def _type_collation(frame: Frame, plan: Value | Query) -> str:
 
 async def _run_dynamic(frame: Frame, dynamic: Dynamic, row_limit: int) -> Rows:
     text, values, types = await text_of(frame, dynamic)
+    using = list(zip(values, types, strict=True))
     # Of the body's names, only transition tables are visible. Their rows are passed after the USING values.
     tables = Names()
     for name, (slot, row_type) in dynamic.text.names.all_relations().items():
@@ -417,4 +422,5 @@ async def _run_dynamic(frame: Frame, dynamic: Dynamic, row_limit: int) -> Rows:
         check_volatility(frame, statement)
         prepared = frame.host.prepare_part(replace(checked(statement), offset=0), types, variables, part="")
         found = await _run(frame, fragment, prepared, values, row_limit)
+    found.using = using
     return found

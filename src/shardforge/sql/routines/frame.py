@@ -62,6 +62,8 @@ class Compiled:
     """Whether it contains WHERE CURRENT OF, so that its cursors must track the keys of their rows."""
     preferred: str = ""
     """The winner when a column and a variable share a name: "column", "variable", or "" for an error."""
+    prints_parameters: bool | None = None
+    """Whether the errors of INTO list the statement's parameters. None means that the setting decides."""
     collation: str | None = None
     """The collation of its arguments: "" for the default, and None if no argument is a string."""
     returns: list[Return] = field(default_factory=list)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from shardforge.encoding.letters import BLANKS
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.routines import syntax
 from shardforge.sql.routines.conditions import states_of
@@ -56,6 +56,8 @@ class Parser(Reader):
         }
         self.preferred = ""
         """The value of `#variable_conflict`, as in `bind.environment.Variables.preferred`."""
+        self.prints_parameters: bool | None = None
+        """The value of `#print_strict_params`, if the body has that option."""
         self.returns: list[syntax.Return] = []
         self._labels: list[tuple[str, bool]] = []
         """(label, is a loop) for each enclosing block or loop, outermost first."""
@@ -76,8 +78,9 @@ class Parser(Reader):
                 raise self.unexpected()
             self.preferred = PREFERRED.get(self.advance().text, "")
         elif self.accept("print_strict_params"):
-            if not self.accept("off"):
-                raise unsupported("#print_strict_params")
+            if not self.token.is_word("on", "off"):
+                raise self.unexpected()
+            self.prints_parameters = self.advance().text == "on"
         else:
             raise self.unexpected()
 

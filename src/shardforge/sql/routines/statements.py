@@ -444,7 +444,7 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
         try:
             if not found.columns:
                 raise QueryError("INTO used with a command that cannot return data", "42601")
-            put_into(frame, into, found, changes=changes)
+            put_into(frame, into, source, found, changes=changes)
         finally:
             let_go(found.rows)
         frame.count = found.count if changes or dynamic else min(found.count, 1)

@@ -141,6 +141,8 @@ class VariableResolver:
         self._columns = columns or {}
         self.origins: dict[int, Sequence[Any]] = {}
         """By slot, the source columns of each record whose field domains were used. These must also stay unchanged."""
+        self.used: set[tuple[int, ...]] = set()
+        """The variables and fields that were resolved, each as a slot followed by field positions."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """Resolve a dotted name to a variable or one of its fields. Raises: 42703 for a missing field."""
@@ -149,7 +151,8 @@ class VariableResolver:
             return None
         slot, rest = found
         variable = self._variables[slot]
-        expression = self.collated(Param(slot, variable.type, variable.typmod), catalog)
+        expression = self._collated(Param(slot, variable.type, variable.typmod), catalog)
+        path = [slot]
         fields = self.fields(slot, catalog) if rest else None
         for name in rest:
             if fields is None:
@@ -160,6 +163,8 @@ class VariableResolver:
             _, type_oid, typmod = fields[position]
             expression = FieldSelect(expression, position, type_oid, typmod)
             fields = row_fields(catalog, type_oid)
+            path.append(position)
+        self.used.add(tuple(path))
         return expression
 
     def is_labelled_input(self, names: Sequence[str]) -> bool:
@@ -171,6 +176,10 @@ class VariableResolver:
         # Not a variable, but a literal that became a parameter for plan sharing.
         if parameter.index >= len(self._variables):
             return parameter
+        self.used.add((parameter.index,))
+        return self._collated(parameter, catalog)
+
+    def _collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
         variable = self._variables[parameter.index]
         collation = "" if variable.collation == (self.collation or "default") else variable.collation
         if variable.domain and not variable.collation and self.collation is None:

@@ -340,6 +340,7 @@ _TABLE = [
     Parameter("plpgsql.check_asserts", "on", switch),
     Parameter("plpgsql.extra_errors", "none", _extra_checks),
     Parameter("plpgsql.extra_warnings", "none", _extra_checks),
+    Parameter("plpgsql.print_strict_params", "off", switch),
     Parameter("plpgsql.variable_conflict", "error", _one_of("error", "use_variable", "use_column")),
     Parameter("shardforge.bulk_work", "", _one_of("auto", "rows", "workers", "")),
     Parameter("shardforge.columnar", "on", switch),
