@@ -1,4 +1,4 @@
-"""enum_first, enum_last and enum_range, which return the labels of their argument's enum type.
+"""enum_first, enum_last and enum_range, which return the labels of their argument's enum type, and hashenum.
 
 Enum values are represented as numbers, and `comparison` compares them. Source: PostgreSQL 15, section 9.10,
 src/backend/utils/adt/enum.c.
@@ -11,7 +11,9 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
+from shardforge.sql.functions.hashing import signed_hash
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 
 
@@ -54,3 +56,15 @@ def enum_range_bounds(arg_types: tuple[int, ...], _result_type: int) -> Callable
         return Array(context.catalog.enum_values(arg_types[0], within))
 
     return between
+
+
+@implements("hashenum", "hashenumextended", context=True, typed=True)
+def hashenum(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
+    """Hash the oid of a value's label."""
+
+    def hashed(context: EvalContext, value: float, seed: int | None = None) -> int:
+        enum = context.catalog.snapshot.enum_by_id(arg_types[0])
+        assert enum is not None, "the plan depends on the type"
+        return signed_hash(next(label.id for label in enum.labels if label.order == value), oids.OID, seed)
+
+    return hashed

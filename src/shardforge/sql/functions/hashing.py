@@ -152,9 +152,14 @@ def _hashed_types() -> frozenset[int]:
     return frozenset({oids.VARCHAR, *(row.amoplefttype for row in pgdata.amops() if row.amname == "hash")})
 
 
+def signed_hash(value: Any, oid: int, seed: int | None) -> int:
+    """A value's hash as the SQL functions return it: a `bigint` if there is a seed, or else an `integer`."""
+    return _signed(hash_value(value, oid, seed or 0), 32 if seed is None else 64)
+
+
 def _hash_function(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
-    oid, bits = arg_types[0], 64 if len(arg_types) > 1 else 32
-    return lambda value, seed=0: _signed(hash_value(value, oid, seed), bits)
+    oid = arg_types[0]
+    return lambda value, seed=None: signed_hash(value, oid, seed)
 
 
 for _type in "bpchar char float4 float8 inet int2 int4 int8 macaddr macaddr8 name oid oidvector text".split():
