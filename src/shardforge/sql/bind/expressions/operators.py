@@ -269,7 +269,8 @@ def compare_rows(
     if not left:
         raise scope.shared.error("cannot compare rows of zero length", "0A000", location)
     name = names[-1]
-    if name not in ("=", "<>", "<", "<=", ">", ">="):
+    is_bytewise = name in ("~<~", "~<=~", "~>~", "~>=~")
+    if not is_bytewise and name not in ("=", "<>", "<", "<=", ">", ">="):
         raise scope.shared.error(
             f"could not determine interpretation of row comparison operator {name}",
             "0A000",
@@ -291,11 +292,11 @@ def compare_rows(
     procs = []
     for call in calls:
         types = call.args[0].type, call.args[1].type
-        less = find_operator(scope, ("<",), *types, location, call.args).oprcode
+        less = find_operator(scope, ("~<~" if is_bytewise else "<",), *types, location, call.args).oprcode
         equal = find_operator(scope, ("=",), *types, location, call.args).oprcode
         procs.append((less, equal))
     return RowCompare(
-        name,
+        name.strip("~"),
         tuple(call.args[0] for call in calls),
         tuple(call.args[1] for call in calls),
         tuple(procs),
