@@ -154,7 +154,7 @@ def rewrite_search_cycle(node: Node, error: Raise) -> Node:
             raise error(f"{one.purpose} column name and {other.purpose} column name are the same", "42601")
     for column in added:
         if column.name in names:
-            raise error(f'column name "{column.name}" already used in WITH query column list', "42601")
+            raise error(f'{column.purpose} column name "{column.name}" already used in WITH query column list', "42601")
 
     def term(inner: Node, columns: list[str], values: list[Node]) -> Node:
         subquery = {
