@@ -440,6 +440,8 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
     dynamic = isinstance(source, syntax.Dynamic)  # EXECUTE produces all rows, although INTO uses only the first
     found = await rows_of(frame, source, ONLY_COUNTED if into is None else 0 if dynamic else rows_for(frame, into))
     changes = isinstance(source, syntax.Fragment) and source.plan.prepared.kind in _CHANGES
+    if not dynamic:  # before INTO, which may fail or assign to FOUND
+        _set_found(frame, true=found.count > 0)
     if into is not None:
         try:
             if not found.columns:
@@ -456,8 +458,6 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
                 hint="If you want to discard the results of a SELECT, use PERFORM instead.",
             )
         frame.count = found.count
-    if not dynamic:
-        _set_found(frame, true=frame.count > 0)
     return None
 
 
