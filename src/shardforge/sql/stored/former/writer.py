@@ -184,7 +184,7 @@ class _Printer:
             case tree.Collated(collation=name):
                 collation = quote_qualified("pg_catalog" if own_oid(name) else None, name)
                 return f"({self.show(e.arg)} COLLATE {collation})"
-            case tree.RowCompare():
+            case tree.RowCompare() if not any(_is_bytewise(less) for less, _ in e.procs):
                 return f"({self._fields(e.left)} {e.op} {self._fields(e.right)})"
             case _:
                 return self._xml_or_json(e)
@@ -392,3 +392,9 @@ _SQL_SYNTAX: Final[dict[str, Callable[[_Printer, tree.Call], str]]] = {
         )
     },
 }
+
+
+def _is_bytewise(less: int) -> bool:
+    """Whether a function implements `~<~`, by which release 0.6.0 cannot compare rows."""
+    row = pgdata.proc_by_oid(less)
+    return row is not None and row.prosrc.endswith("_pattern_lt")
