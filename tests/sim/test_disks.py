@@ -54,7 +54,10 @@ FAULTS = (
 def test_damaged_replicas_are_made_anew_and_full_ones_go_on(first: int) -> None:
     names = list(WORKLOADS)
     damages = 0
-    for seed in range(first, first + BATCH):
+    # Any change of the product changes which faults a seed draws, so more seeds run until enough have struck.
+    for seed in range(first, first + 3 * BATCH):
+        if seed >= first + BATCH and damages >= BATCH // 2:
+            break
         workload, nodes = names[seed % len(names)], (3, 3, 5)[seed % 3]
         report = simulate(seed, minutes=0.15, workload=workload, faults=FAULTS, nodes=nodes)
         assert not report.violations, report
