@@ -15,7 +15,7 @@ import pytest
 
 from shardforge.migration.obstacles import check_replica_identities
 from shardforge.migration.rows import differing
-from shardforge.migration.servers import Server
+from shardforge.migration.servers import SOURCE, Server
 from shardforge.migration.tables import tables_of
 from tests.e2e.commands import command
 from tests.e2e.replication.conftest import run
@@ -64,7 +64,8 @@ def typed(arguments: list[str], programs, status: int = 0) -> str:
 
 
 def equal(one: str, other: str, but: str = "") -> bool:
-    with closing(Server("one", one)) as first, closing(Server("other", other)) as second:
+    """Either side may be PostgreSQL, which only a source can be."""
+    with closing(Server(SOURCE, one)) as first, closing(Server(SOURCE, other)) as second:
         tables = [table for table in tables_of(first).values() if table.name != but]
         return not differing(first.connection, second.connection, tables, print)
 
