@@ -83,9 +83,13 @@ class Server:
     def connect(self, **more: Any) -> Connection:
         """Open an additional connection with the migration's settings."""
         connection = self.connect_with_defaults(prepare_threshold=None, **more)
-        connection.execute(f"{_SETTINGS}; {UNHINDERED}")
-        if self.side != SOURCE:
-            connection.execute(_WITHOUT_EVENT_TRIGGERS)
+        try:
+            connection.execute(f"{_SETTINGS}; {UNHINDERED}")
+            if self.side != SOURCE:
+                connection.execute(_WITHOUT_EVENT_TRIGGERS)
+        except BaseException:
+            connection.close()
+            raise
         return connection
 
     def connect_with_defaults(self, **more: Any) -> Connection:
