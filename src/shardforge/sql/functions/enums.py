@@ -15,6 +15,7 @@ from shardforge.sql.functions.hashing import signed_hash
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
+from shardforge.versions import ClusterVersion
 
 
 def _end(selection: slice) -> Callable[..., Callable[..., float]]:
@@ -58,7 +59,7 @@ def enum_range_bounds(arg_types: tuple[int, ...], _result_type: int) -> Callable
     return between
 
 
-@implements("hashenum", "hashenumextended", context=True, typed=True)
+@implements("hashenum", "hashenumextended", context=True, typed=True, since=ClusterVersion.V0_7)
 def hashenum(arg_types: tuple[int, ...], _result_type: int) -> Callable[..., int]:
     """Hash the oid of a value's label."""
 

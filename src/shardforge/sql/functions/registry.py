@@ -29,6 +29,7 @@ from typing import Any
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.pgdata.modules import extension_modules
 from shardforge.sql.types import registry as types
+from shardforge.versions import OLDEST, ClusterVersion, too_early
 
 type Function = Callable[..., Any]
 
@@ -46,18 +47,24 @@ class _Registered:
     call: Function
     context: bool
     typed: bool
+    since: ClusterVersion
 
 
 _registered: dict[str, _Registered] = {}
 
 
-def implements[F: Callable[..., Any]](*keys: str, context: bool = False, typed: bool = False) -> Callable[[F], F]:
-    """Register the decorated function for each key: a prosrc, or `name(argument types)`."""
+def implements[F: Callable[..., Any]](
+    *keys: str, context: bool = False, typed: bool = False, since: ClusterVersion = OLDEST
+) -> Callable[[F], F]:
+    """Register the decorated function for each key: a prosrc, or `name(argument types)`.
+
+    `since` is the first cluster version in which every node has the function.
+    """
 
     def register(function: F) -> F:
         for key in keys:
             assert key not in _registered, f"{key} is implemented twice"
-            _registered[key] = _Registered(function, context, typed)
+            _registered[key] = _Registered(function, context, typed, since)
         return function
 
     return register
@@ -120,3 +127,10 @@ def context_family(proc: ProcRow) -> str | None:
 def is_implemented(proc: ProcRow) -> bool:
     """Whether `proc` has an implementation."""
     return _find(proc) is not None
+
+
+def require_on_all_nodes(proc: ProcRow, version: ClusterVersion) -> None:
+    """Raises: 55000 if a node of a cluster at `version` may lack `proc`, and so fail to write a table that uses it."""
+    found = _find(proc)
+    if found is not None and found.since > version:
+        raise too_early(f"a definition that calls {signature(proc)}", found.since)

@@ -10,6 +10,7 @@ from typing import Any, Final
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import Function, implements
 from shardforge.sql.types.registry import input_function, output_function
+from shardforge.versions import ClusterVersion
 
 _IN_AND_OUT: Final = """
     aclitem box_ bytea cash_ char cidr_ circle_ date_ float4 float8 inet_ int2 int4 int8 json_ jsonb_ jsonpath_ line_
@@ -21,7 +22,7 @@ _ONLY_OUT: Final = """
 """.split()
 
 
-@implements(*(f"{prefix}in" for prefix in _IN_AND_OUT), context=True, typed=True)
+@implements(*(f"{prefix}in" for prefix in _IN_AND_OUT), context=True, typed=True, since=ClusterVersion.V0_7)
 def type_input(_arg_types: tuple[int, ...], result_type: int) -> Function:
     """Parse a text as a value of the result type."""
 
@@ -31,7 +32,9 @@ def type_input(_arg_types: tuple[int, ...], result_type: int) -> Function:
     return call
 
 
-@implements(*(f"{prefix}out" for prefix in (*_IN_AND_OUT, *_ONLY_OUT)), context=True, typed=True)
+@implements(
+    *(f"{prefix}out" for prefix in (*_IN_AND_OUT, *_ONLY_OUT)), context=True, typed=True, since=ClusterVersion.V0_7
+)
 def type_output(arg_types: tuple[int, ...], _result_type: int) -> Function:
     """Format a value as text."""
 

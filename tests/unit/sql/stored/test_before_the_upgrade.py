@@ -1,11 +1,18 @@
-"""While nodes of release 0.6.0 may run, an expression that their text cannot express is refused."""
+"""While nodes of release 0.6.0 may run, an expression that they cannot read or evaluate is refused."""
 
+import os
+import subprocess
+import sys
+from pathlib import Path
 from unittest.mock import PropertyMock
 
 import pytest
 
+from shardforge.sql import pgdata
+from shardforge.sql.functions import registry
 from shardforge.sql.session.session import Session
 from shardforge.versions import OLDEST, VersionGate
+from tests.golden.releases import PREVIOUS_RELEASE, source_of
 from tests.inprocess import answer
 
 TABLE = "CREATE TABLE {} (a text, b text, CHECK ((a, b) {} ('a', 'a')))"
@@ -17,3 +24,43 @@ async def test_a_bytewise_row_comparison_is_not_stored_as_a_collated_one(session
         assert await answer(session, TABLE.format("collated", "<")) == []
         assert await answer(session, TABLE.format("bytewise", "~<~")) == "0A000"
     assert await answer(session, TABLE.format("bytewise", "~<~")) == []
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE TABLE t (a int, b text DEFAULT textin(int4out(1)))",
+        "CREATE TABLE t (a int CHECK (textin(int4out(a)) <> ''))",
+        "CREATE INDEX ON people (hashenum(feeling))",
+        "CREATE DOMAIN d AS mood CHECK (hashenum(VALUE) <> 0)",
+        "CREATE TABLE t (a mood) PARTITION BY HASH (a by_label)",
+    ],
+)
+async def test_a_new_built_in_function_waits_for_the_upgrade(session: Session, definition: str) -> None:
+    for statement in (
+        "CREATE TYPE mood AS ENUM ('sad')",
+        "CREATE TABLE people (feeling mood)",
+        "CREATE OPERATOR CLASS by_label FOR TYPE anyenum USING hash AS FUNCTION 2 hashenumextended(anyenum, int8)",
+    ):
+        assert await answer(session, statement) == []
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
+        assert await answer(session, definition) == "55000"
+    assert await answer(session, definition) == []
+
+
+IMPLEMENTED = """
+from shardforge.sql import pgdata
+from shardforge.sql.functions.registry import is_implemented
+print(*(oid for oid in range(16384) if (row := pgdata.proc_by_oid(oid)) and is_implemented(row)))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_a_function_says_whether_the_previous_release_lacks_it(tmp_path: Path) -> None:
+    environment = os.environ | {"PYTHONPATH": str(source_of(PREVIOUS_RELEASE, tmp_path))}
+    previous = set(map(int, subprocess.check_output((sys.executable, "-c", IMPLEMENTED), env=environment).split()))
+    found = {row: registry._find(row) for oid in range(16384) if (row := pgdata.proc_by_oid(oid))}
+    wrong = [row.proname for row, one in found.items() if one and (one.since > OLDEST) == (row.oid in previous)]
+    assert not wrong, "see `since` in `implements`"

@@ -15,7 +15,7 @@ from shardforge.sql.catalog.operator_classes import accepts
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.functions.registry import is_implemented, signature
+from shardforge.sql.functions.registry import is_implemented, require_on_all_nodes, signature
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -48,6 +48,7 @@ async def with_hash_class(ddl: Ddl, column: PartitionColumn, own: OperatorClass)
         raise QueryError(f"support function 2 of {what} must hash a value of its type with a bigint seed", "42P17")
     if pgdata.proc_by_oid(function) and not is_implemented(row):
         raise unsupported(f"function {signature(row)}")
+    require_on_all_nodes(row, ddl.store.coordinator.cluster_version)
     if row.provolatile != "i":  # UPDATE and DELETE find the partition of a row by hashing it again
         raise QueryError(f"support function 2 of {what} must be marked IMMUTABLE", "42P17")
     return replace(column, own_class=own.id, hash_function=function)

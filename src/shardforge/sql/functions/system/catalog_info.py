@@ -19,15 +19,18 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.registry import UNNAMED, find_type
 from shardforge.sql.types.textsearch_names import TEMPLATES, UNACCENT
 from shardforge.sql.types.values import Array
+from shardforge.versions import OLDEST, ClusterVersion
 
 
-def _forward(method: Callable[[CatalogLookups], Callable[..., object]], *sources: str) -> None:
+def _forward(
+    method: Callable[[CatalogLookups], Callable[..., object]], *sources: str, since: ClusterVersion = OLDEST
+) -> None:
     """Register functions that forward their arguments to a catalog method."""
 
     def ask(context: EvalContext, *args: object) -> object:
         return method(context.catalog)(*args)
 
-    implements(*sources, context=True)(ask)
+    implements(*sources, context=True, since=since)(ask)
 
 
 # ---------------------------------------------------------------- names to oids
@@ -202,8 +205,8 @@ _forward(lambda catalog: catalog.obj_description, "obj_description(oid,name)", "
 _forward(lambda catalog: catalog.col_description, "col_description(oid,integer)")
 _forward(lambda catalog: catalog.shobj_description, "shobj_description(oid,name)")
 _forward(lambda catalog: catalog.describe_object, "pg_describe_object")
-_forward(lambda catalog: catalog.identify_object, "pg_identify_object")
-_forward(lambda catalog: catalog.identify_as_address, "pg_identify_object_as_address")
+_forward(lambda catalog: catalog.identify_object, "pg_identify_object", since=ClusterVersion.V0_7)
+_forward(lambda catalog: catalog.identify_as_address, "pg_identify_object_as_address", since=ClusterVersion.V0_7)
 
 # ---------------------------------------------------------------- sizes
 

@@ -20,6 +20,7 @@ from shardforge.sql.functions.hashing import signed_hash
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
+from shardforge.versions import ClusterVersion
 
 _ITEM: Final = re.compile(r'("(?:[^"]|"")*"|\w*)=((?:[a-zA-Z]\*?)*)/("(?:[^"]|"")*"|\w+)')
 _LETTERS: Final = "arwdDxtXUCTcsAm"
@@ -59,7 +60,7 @@ def _parsed(context: EvalContext, item: str) -> tuple[int, int, list[tuple[str, 
     return context.catalog.regrole_in(grantor), grantee_oid, re.findall(r"([a-zA-Z])(\*?)", privileges)
 
 
-@implements("makeaclitem", context=True)
+@implements("makeaclitem", context=True, since=ClusterVersion.V0_7)
 def makeaclitem(context: EvalContext, grantee: int, grantor: int, privileges: str, grantable: bool) -> str:
     """Build an item. As in PostgreSQL 16 and later, `privileges` can be a comma-separated list."""
     letters = set()
@@ -71,7 +72,7 @@ def makeaclitem(context: EvalContext, grantee: int, grantor: int, privileges: st
     return item_text(context.catalog.snapshot, Grant(grantee, rights, grantor, rights if grantable else ""))
 
 
-@implements("hash_aclitem", "hash_aclitem_extended", context=True)
+@implements("hash_aclitem", "hash_aclitem_extended", context=True, since=ClusterVersion.V0_7)
 def hash_aclitem(context: EvalContext, item: str, seed: int | None = None) -> int:
     """The 32-bit sum of an item's roles and privilege bits. A nonzero seed hashes that sum."""
     grantor, grantee, privileges = _parsed(context, item)

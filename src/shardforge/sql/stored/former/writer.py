@@ -30,6 +30,7 @@ from shardforge.sql.catalog.expressions.former import stored_field
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
+from shardforge.sql.functions.registry import require_on_all_nodes
 from shardforge.sql.stored.constants import constant_text, format_type, quoted_value, type_or_domain
 from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.stored.printer.function_calls import STANDALONE
@@ -37,6 +38,7 @@ from shardforge.sql.types.oids import ANY, RECORD
 from shardforge.sql.types.registry import STORED_RANGE
 from shardforge.sql.types.values import Array, Record
 from shardforge.sql.types.xml import sql_name
+from shardforge.versions import ClusterVersion
 
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
 _BEFORE_CASE: Final = re.compile(" *\0")
@@ -91,7 +93,7 @@ def former_text(
     """The expression as SQL. `columns` maps column ids to names, or to (row, name).
 
     With `whole_rows`, a whole-row reference is kept, so it tracks changes to the table's columns. Otherwise it becomes
-    a ROW of the current columns. Raises: 0A000 for a subquery.
+    a ROW of the current columns. Raises: 0A000 for a subquery; 55000 for a function that 0.6.0 lacks.
     """
     expression = walk.rewrite(expression, _as_in_0_6)
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
@@ -231,6 +233,8 @@ class _Printer:
         if special is not None and e.proc < FIRST_USER_OID:
             return special(self, e)
         row = pgdata.proc_by_oid(e.proc)
+        if row is not None:
+            require_on_all_nodes(row, ClusterVersion.V0_6)
         name = quote_identifier(e.name or (row.proname if row is not None else ""))
         if e.proc in pgdata.EXTENSION_OIDS:
             name = f"{STORED_EXTENSION}{e.proc}"
