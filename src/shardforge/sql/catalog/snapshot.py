@@ -293,14 +293,12 @@ class CatalogSnapshot:
             return self.relation_in(self.schema_for_lookup(schema, search_path), name)
         if search_path and search_path[0].startswith(TEMPORARY_PREFIX):  # otherwise it is searched in path order
             temporary = self._schema_names.get(search_path[0])
-            if temporary is not None:
-                found = self._by_name.get((temporary.id, name))
-                if found is not None:
-                    return found
+            if temporary is not None and (found := self._by_name.get((temporary.id, name))) is not None:
+                return found
         if "pg_catalog" not in search_path:
-            virtual = self.virtual.get(("pg_catalog", name))
-            if virtual is not None:
-                return virtual
+            implicit: Relation | None = self.virtual.get(("pg_catalog", name)) or self._by_name.get((PG_CATALOG, name))
+            if implicit is not None:
+                return implicit
         for entry in search_path:
             known = self.schema_by_name(entry)
             if known is not None:
@@ -492,6 +490,8 @@ class CatalogSnapshot:
 
     def user_type(self, schema: str | None, name: str, search_path: Sequence[str] = ()) -> int:
         """Resolve the name of an enum, domain, their array, or row type. Returns 0 if it or the schema is missing."""
+        if schema is None and self._by_name.get((PG_CATALOG, name)) is not None:  # a relation that was moved there
+            search_path = self.current_schemas(search_path, implicit=True)
         for entry in search_path if schema is None else (schema,):
             known = self.schema_by_name(real_schema_name(entry, search_path))
             if known is not None:
