@@ -48,7 +48,8 @@ def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> 
     """The parse tree that evaluates a trigger's WHEN condition.
 
     Virtual columns are replaced by their expressions, because a trigger's rows hold NULL in them. A whole row uses the
-    column order of the table on which the trigger was created, which may differ from a partition's.
+    column order of the table on which the trigger was created, which may differ from a partition's. The rows have no
+    `tableoid`, so the trigger's variable TG_RELID replaces it.
     """
     condition = trigger.condition
     assert condition is not None, "asked of triggers with a WHEN"
@@ -64,6 +65,8 @@ def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> 
                 column = virtual[name]
                 value = computed(stored_expression(column.generated or ""), side)
                 return assigned(value, column.type_oid, column.typmod, column.collation)
+            case {"ColumnRef": {"fields": [_, {"String": {"sval": "tableoid"}}]} as inner}:
+                return {"ColumnRef": {**inner, "fields": [{"String": {"sval": "tg_relid"}}]}}
             case {"ColumnRef": {"fields": [_, {"A_Star": _}]}} if is_reordered:
                 return assigned(node, origin.type_oid)
             case dict():
