@@ -439,8 +439,9 @@ async def _run(frame: Frame, statement: syntax.Run) -> Signal:
         return None
     dynamic = isinstance(source, syntax.Dynamic)  # EXECUTE produces all rows, although INTO uses only the first
     found = await rows_of(frame, source, ONLY_COUNTED if into is None else 0 if dynamic else rows_for(frame, into))
-    changes = isinstance(source, syntax.Fragment) and source.plan.prepared.kind in _CHANGES
-    if not dynamic:  # before INTO, which may fail or assign to FOUND
+    kind = source.plan.prepared.kind if isinstance(source, syntax.Fragment) else ""
+    changes = kind in _CHANGES
+    if changes or kind == "select":  # before INTO, which may fail or assign to FOUND
         _set_found(frame, true=found.count > 0)
     if into is not None:
         try:

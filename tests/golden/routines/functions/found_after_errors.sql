@@ -21,3 +21,18 @@ BEGIN
 END $$
 ---
 SELECT none_found(), many_found(), into_found()
+---
+CREATE FUNCTION after_utilities() RETURNS bool[] LANGUAGE plpgsql AS $$
+DECLARE seen bool[]; t text;
+BEGIN
+  PERFORM 1;
+  SET LOCAL work_mem = '5MB';
+  seen := seen || found;
+  CREATE TEMP TABLE made_in_passing (a int) ON COMMIT DROP;
+  seen := seen || found;
+  DELETE FROM made_in_passing;
+  SHOW work_mem INTO t;
+  RETURN seen || found;
+END $$
+---
+SELECT after_utilities()
