@@ -27,11 +27,12 @@ from shardforge.sql.catalog.privileges import (
     rights_of,
 )
 from shardforge.sql.catalog.roles import OPTIONS_SINCE, may_become
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
 from shardforge.sql.ddl.privileges.acl import Change, changed, with_owner
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.kinds import Descriptor
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
 
 InSchema = Table | View | Sequence | Routine | UserType | NamedObject
 
@@ -122,8 +123,17 @@ def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
         return
     if new.owner != old.owner:
         check_new_owner(access, new.owner, new.schema_id if isinstance(new, InSchema) else 0)
-    if isinstance(new, InSchema) and isinstance(old, InSchema) and new.schema_id != old.schema_id:
-        check_create_in_schema(access, access.catalog, new.schema_id)
+    if isinstance(new, InSchema) and isinstance(old, InSchema):
+        # All roles search pg_catalog first, so a new name there could capture their queries.
+        claims_name = new.schema_id == PG_CATALOG and not _names(new) <= _names(old)
+        if claims_name or new.schema_id != old.schema_id:
+            check_create_in_schema(access, access.catalog, new.schema_id)
+
+
+def _names(holder: InSchema) -> set[str]:
+    """The names that an object and its indexes occupy in their schema."""
+    indexes = holder.indexes if isinstance(holder, Table) else ()
+    return {holder.name, *(index.name for index in indexes)}
 
 
 # ---- access lists --------------------------------------------------------------------------------
