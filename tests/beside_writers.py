@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -13,7 +13,7 @@ from shardforge.node import Node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.purge import Purger
-from shardforge.sql.ddl.backfill import rewrite
+from shardforge.sql.ddl.backfill import by_rows, rewrite
 from shardforge.sql.ddl.backfill.by_rows import row_writer
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
@@ -149,6 +149,24 @@ async def nothing_is_left(node: Node, session: Session, begun: list[Table]) -> N
         session, "select count(*) from t where id + 0 > 0"
     )
     await run(session, "update t set n = 1 where id = 1")
+
+
+def locked_reads(patch: pytest.MonkeyPatch) -> list[str]:
+    """The names of the tables that DDL has read to their end while it blocked their writers."""
+    names: list[str] = []
+    scan = by_rows._scan
+
+    async def recorded(ddl: Ddl, table: Table, *reading: Any) -> AsyncGenerator[list[tuple[bytes, bytes]]]:
+        is_locked, rows = ddl.store.locks.bars_writers(table.id), 0
+        async with aclosing(scan(ddl, table, *reading)) as chunks:
+            async for chunk in chunks:
+                rows += len(chunk)
+                yield chunk
+        if is_locked and rows:
+            names.append(table.name)
+
+    patch.setattr(by_rows, "_scan", recorded)
+    return names
 
 
 def watched(patch: pytest.MonkeyPatch) -> list[Table]:

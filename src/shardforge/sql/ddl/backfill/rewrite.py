@@ -25,6 +25,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import Evaluate
 from shardforge.sql.ddl.backfill.catchup import catch_up
 from shardforge.sql.ddl.backfill.row_conversion import RowConverter, copied_columns, copy
+from shardforge.sql.ddl.backfill.verification import note_changed
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.feeds.feed import Feed
@@ -40,14 +41,19 @@ ROUNDS_MAX: Final = 20
 
 
 async def rewrite(
-    ddl: Ddl, old: Table, new: Table, columns: Sequence[Evaluate | None], changed: Collection[int] = ()
+    ddl: Ddl,
+    old: Table,
+    new: Table,
+    columns: Sequence[Evaluate | None],
+    changed: Collection[int] = (),
+    equal: Collection[int] = (),
 ) -> Table:
     """Write every row of `old` into new storage in the layout of `new`, with all its indexes.
 
     `columns` has one function per stored column of `new`, which computes that column from an old row. None instead of a
     function allocates a hidden row number. The new row key must be deterministic unless the table is already locked
     exclusively. Constraints on the `changed` columns are validated again, some of them at the end of the statement
-    (`verification`). Raises: 23505, 23502, 23514.
+    (`verification`). `equal` lists those of them whose new values equal the old ones. Raises: 23505, 23502, 23514.
     """
     new = replace(
         new,
@@ -71,17 +77,18 @@ async def rewrite(
         await ddl.store.row_numbers.continue_rowids(new.storage_id, old.storage_id or old.id)
     await ddl.mark_dropped(old)
     await ddl.put(new)
-    if changed:
-        ddl.changed_columns.setdefault(new.id, set()).update(c.name for c in new.columns if c.id in changed)
+    note_changed(ddl, new, changed, equal)
     return new
 
 
-async def rewrite_columns(ddl: Ddl, old: Table, new: Table, values: dict[int, Evaluate]) -> Table:
+async def rewrite_columns(
+    ddl: Ddl, old: Table, new: Table, values: dict[int, Evaluate], equal: Collection[int] = ()
+) -> Table:
     """Like `rewrite`, where `values` computes the new or changed columns and all others are copied."""
     unchanged = replace(new, layouts=(tuple(item for item in new.layouts[-1] if item[0] not in values),))
     copied = iter(copied_columns(old, unchanged))
     columns = [values[column_id] if column_id in values else next(copied) for column_id, _ in new.layouts[-1]]
-    return await rewrite(ddl, old, new, columns, values.keys() & dict(old.layouts[-1]).keys())
+    return await rewrite(ddl, old, new, columns, values.keys() & dict(old.layouts[-1]).keys(), equal)
 
 
 async def _wait_for_key_checks(ddl: Ddl, table: Table) -> None:

@@ -4,18 +4,30 @@ A rewrite validates NOT NULL, CHECK and immediate unique constraints as it copie
 records the changed columns in `Ddl.changed_columns`. The other constraints are validated here at statement end,
 because only then do all partitions and both sides of a foreign key have their new values.
 
+That validation blocks writers, so it is skipped where it cannot fail. These constraints only compare values, and so
+still hold if a rewrite moves rows or converts values to equal ones, such as an integer to a bigint.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from shardforge.sql.catalog.descriptors import ForeignKey, Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import columns_of_index, keep_referenced, verify_distinct, verify_foreign_key
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.exclusions import verify_exclusion
+from shardforge.sql.stored.expressions import columns_read
+
+
+def note_changed(ddl: Ddl, table: Table, changed: Collection[int], equal: Collection[int]) -> None:
+    """Schedule the validation of rewritten columns, apart from those whose values are `equal` to the old ones."""
+    # An expression can distinguish equal values of different types.
+    computed = (columns_read(table, text) for index in table.indexes if index.guarded for text in index.texts)
+    if attnums := set(changed) - set(equal).difference(*computed):
+        ddl.changed_columns.setdefault(table.id, set()).update(c.name for c in table.columns if c.id in attnums)
 
 
 async def verify_changed(ddl: Ddl) -> None:

@@ -26,7 +26,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import Definition, read_column
-from shardforge.sql.ddl.types import column_type
+from shardforge.sql.ddl.tables.type_casts import admits_all, casts_of
 from shardforge.sql.stored.expressions import is_volatile
 from shardforge.sql.types import oids
 
@@ -36,8 +36,6 @@ _NEW_VALUES: Final = 2
 _NEW_TYPE: Final = 4
 
 _PERSISTENCE_COMMANDS: Final = ("AT_SetLogged", "AT_SetUnLogged")
-_TIMES: Final = frozenset({oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIME, oids.TIMETZ})
-_MICROSECONDS: Final = 6
 _UTC: Final = re.compile(r"(?i)(etc/)?(utc|uct|gmt|zulu|universal|greenwich)([+-]?0)?|<[+-]00>[+-]00")
 
 
@@ -105,20 +103,12 @@ def _has_constraints(ddl: Ddl, oid: int) -> bool:
 
 def _converts_values(ddl: Ddl, column: Column, node: Node) -> bool:
     """Whether a type change does more than relabel the column's values."""
-    types, using = [column_type(ddl, node["typeName"], column.name)], node.get("raw_default")
-    while using is not None and "TypeCast" in using:
-        types.insert(0, column_type(ddl, using["TypeCast"]["typeName"], column.name))
-        using = using["TypeCast"]["arg"]
-    if using is not None and using.get("ColumnRef", {}).get("fields", [{}])[-1] != {"String": {"sval": column.name}}:
-        return True
-    oid, typmod, domain = column.type_oid, column.typmod, column.domain
-    for new_oid, new_typmod, new_domain in types:
-        if (new_domain != domain and _has_constraints(ddl, new_domain)) or not _is_relabeled(ddl, oid, new_oid):
-            return True
-        if not _admits_all(new_oid, typmod if new_oid == oid else -1, new_typmod):
-            return True
-        oid, typmod, domain = new_oid, new_typmod, new_domain
-    return False
+    casts = casts_of(ddl, column, node)
+    return casts is None or any(
+        (new.domain != old.domain and _has_constraints(ddl, new.domain))
+        or not (_is_relabeled(ddl, old.oid, new.oid) and admits_all(old, new))
+        for old, new in casts
+    )
 
 
 def _is_relabeled(ddl: Ddl, old: int, new: int) -> bool:
@@ -126,14 +116,3 @@ def _is_relabeled(ddl: Ddl, old: int, new: int) -> bool:
         return _UTC.fullmatch(ddl.ctx.settings.get("timezone") or "") is not None
     cast = pgdata.casts().get((old, new))
     return old == new or (cast is not None and cast.castmethod == "b")
-
-
-def _admits_all(oid: int, old: int, new: int) -> bool:
-    """Whether the type modifier `new` leaves every value of the modifier `old` unchanged."""
-    if new in (-1, old) or (oid in _TIMES and new == _MICROSECONDS):
-        return True
-    if oid == oids.NUMERIC:  # the precision is in the upper half, and the scale in the lower one
-        return 0 <= old <= new and old & 0xFFFF == new & 0xFFFF
-    if oid == oids.INTERVAL:  # the fields are in the upper half, and the precision in the lower one
-        return 0 <= old <= new and old >> 16 == new >> 16
-    return 0 <= old <= new and (oid in _TIMES or oid in (oids.VARCHAR, oids.VARBIT))

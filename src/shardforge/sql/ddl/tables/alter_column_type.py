@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bulk.convertible import is_convertible
-from shardforge.sql.catalog.collations import has_ascii_letters, order_of
+from shardforge.sql.catalog.collations import has_ascii_letters, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
@@ -52,6 +52,7 @@ from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_text_order
+from shardforge.sql.ddl.tables.type_casts import casts_of, gives_equal_value
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
 from shardforge.sql.objects.addresses import column_address
@@ -71,7 +72,9 @@ class Retyped(NamedTuple):
     kept: bool
     """Whether the stored values remain valid without conversion."""
     assigned: bool
-    """Whether the conversion is a plain assignment cast, without USING."""
+    """Whether the conversion is a single cast to the new type."""
+    equal: bool = False
+    """Whether each new value equals the old one, and compares with others as the old one did."""
 
 
 async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
@@ -107,7 +110,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
             # a newly allocated row number or comes from a volatile expression.
             await ddl.lock_exclusively(table)
         values = {i: _evaluator(ddl, table, column) for i, column in rewritten.items()}
-        new = await rewrite_columns(ddl, table, new, values)
+        new = await rewrite_columns(ddl, table, new, values, [i for i in rewritten if columns[i].equal])
     await rewrite_statistics_expressions(ddl, table, new)
     for column in columns.values():
         # Check again: a dependent definition may have been added before the exclusive lock was taken.
@@ -157,7 +160,14 @@ def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
         return Retyped(column, changed, tree.Const(None, type_oid), type_oid == column.type_oid, assigned=False)
     value = _conversion(ddl, table, changed, node)
     same = _same_values(column, changed) and _collates_alike(ddl, table, column.collation, collation)
-    return Retyped(column, changed, value, "raw_default" not in node and same, "raw_default" not in node)
+    casts = casts_of(ddl, column, node)
+    if casts is None:
+        return Retyped(column, changed, value, kept=False, assigned=False)
+    assigned = all(after == (type_oid, typmod, domain) for _, after in casts)
+    # Under a deterministic collation, strings are equal only if their bytes are.
+    same_equality = column.collation == collation or not any(map(is_nondeterministic, (column.collation, collation)))
+    equal = same_equality and all(gives_equal_value(*cast) for cast in casts)
+    return Retyped(column, changed, value, "raw_default" not in node and same, assigned, equal)
 
 
 def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
