@@ -194,7 +194,7 @@ class EntryMaker:
         if not (index.unique or index.primary):
             return self._keys(block, count, with_primary=True), np.zeros(count, np.bool_)
         nulls = [column.nulls for column in (block[part.attnum] for part in self._own) if column.nulls is not None]
-        if not nulls or index.nulls_not_distinct:
+        if not nulls or self._space.nulls_are_equal:
             return self._keys(block, count, with_primary=False), None
         some_null = np.logical_or.reduce(nulls)
         unique_keys, plural = (self._keys(block, count, with_primary=with_primary) for with_primary in (False, True))

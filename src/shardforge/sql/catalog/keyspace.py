@@ -5,7 +5,7 @@
     range      r <table> <index> <index columns> [<primary key>]
 
 The primary index stores the rows. A secondary entry stores the row's key, and its own key ends with the primary key if
-the index is not unique or the entry contains a NULL.
+the index is not unique or the entry contains a distinct NULL. A shard key can be NULL, which is a value like any other.
 A column with a collation `order` is stored as a sort key, except in the shard key; callers always pass the strings. A
 class with `own_keys` encodes its column itself. The bucket depends on the first such key's group and earlier columns.
 
@@ -216,13 +216,15 @@ class IndexSpace:
         self._fixed: dict[tuple[int, bool], _Fixed] = {}
         self._prefix_encoders: dict[int, keys.KeyEncoder | None] = {}
         self._decodable_attnums: frozenset[int] | None = None
+        self.nulls_are_equal = index.primary or index.nulls_not_distinct
+        """Whether a unique entry with a NULL still has a `unique_key`. A row's key can contain a NULL shard key."""
         self.kind = "range" if table.sharding.kind == "range" else "colocated" if self.shard_key else "hash"
 
     # ---- entries ---------------------------------------------------------------------------------
 
     @cached_property
     def unique_key(self) -> Callable[[Values, Values], bytes]:
-        """(index values, shard key values) -> the key of an entry of a unique index without NULLs."""
+        """(index values, shard key values) -> the key of an entry of a unique index without distinct NULLs."""
         return self._entry_encoder(with_primary=False)
 
     @cached_property
@@ -302,10 +304,10 @@ class IndexSpace:
         """The spans of entries whose leading columns equal `equal` and whose next column is within the limits.
 
         The columns are those of `ordering_parts`. `shard` holds the shard key's values, if known. `not_null` excludes
-        NULLs in the next column. A NULL in `equal` matches nothing unless `finds_null` is set. A hash index yields one
-        span per bucket unless `equal` covers all its columns. Each span is in index order.
+        NULLs in the next column. A NULL in `equal` or `shard` matches nothing unless `finds_null` is set. A hash index
+        yields one span per bucket unless `equal` covers all its columns. Each span is in index order.
         """
-        if None in equal and not finds_null:
+        if not finds_null and (None in equal or (shard is not None and None in shard)):
             return []
         if low is None and high is None and not not_null:  # hot path for joins, IN lists and foreign keys
             count = len(equal)
@@ -378,8 +380,6 @@ class IndexSpace:
         if self.kind == "colocated":
             if shard is None:
                 return [b"g"]
-            if None in shard:
-                return []
             return [keys.colocated_prefix(shard, self._shard_oids, number, index)]
         if len(equal) < self.placing:
             return bucket_prefixes(number, index)

@@ -34,8 +34,11 @@ if TYPE_CHECKING:
 
 type Cursor = duckdb.DuckDBPyConnection
 
-FORMAT: Final = 1
-"""Increment this when row conversion or row fingerprints (`filling`) change. Files of other formats are deleted."""
+FORMAT: Final = 2
+"""Increment this when row conversion or row fingerprints (`filling`) change, or existing copies may hold wrong rows.
+
+Files of other formats are deleted.
+"""
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 8192, small=5)
 """The number of result rows per batch."""
 RESULT_BYTES = limits.declare(__name__, "RESULT_BYTES", 32 * 1024 * 1024, small=200)

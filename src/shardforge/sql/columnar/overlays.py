@@ -90,11 +90,10 @@ class Overlay(NamedTuple):
         cursor.register(gone, self.gone)
         cursor.register(added, self.added)
         keys = ", ".join(f"{copy.values([column])} c{column}" for column in copy.key)
-        same = " AND ".join(f"t.c{column} = g.c{column}" for column in copy.key)
         columns = ", ".join(f"c{column}" for column in copy.columns)
         cursor.execute(
             f"CREATE TEMP VIEW {copy.name} AS SELECT {columns} FROM {database}.main.{copy.name} t"
-            f" WHERE NOT EXISTS (SELECT 1 FROM (SELECT {keys} FROM {gone}) g WHERE {same})"
+            f" WHERE NOT EXISTS (SELECT 1 FROM (SELECT {keys} FROM {gone}) g WHERE {copy.same_key('t', 'g')})"
             f" UNION ALL SELECT {copy.values(list(copy.columns))} FROM {added}"
         )
 

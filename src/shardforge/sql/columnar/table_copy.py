@@ -18,7 +18,7 @@ import msgspec
 
 from shardforge.ids import Timestamp
 from shardforge.sql.bulk.messages import FINGERPRINT
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
@@ -188,6 +188,18 @@ class TableCopy:
         """Return a select list that converts these columns of a block to their types in the copy."""
         return ", ".join(self._value(column) for column in columns)
 
+    def same_key(self, one: str, other: str) -> str:
+        """Return a condition that the rows of two relations have the same key.
+
+        A shard key can be NULL, and a former one stays in front of the row number. NOT NULL is no guide, because the
+        copy can hold rows from before that constraint.
+        """
+        nullable = self.key[:-1] if self.key[-1] == ROWID_COLUMN else self.table.sharding.shard_key
+        return " AND ".join(
+            f"{one}.c{column} {'IS NOT DISTINCT FROM' if column in nullable else '='} {other}.c{column}"
+            for column in self.key
+        )
+
     def _value(self, column: int) -> str:
         kind, name = self.columns[column], f"c{column}"
         type_oid = next(c.type_oid for c in self.table.columns if c.id == column)
@@ -230,9 +242,8 @@ class TableCopy:
         """Delete the `old` stored rows, insert the `new` ones, and record the bookmark of the resulting state."""
         if old:
             cursor.register("gone", self.key_block(old))
-            same = " AND ".join(f"{self.name}.c{column} = gone.c{column}" for column in self.key)
             gone = f"(SELECT {', '.join(f'{self.values([c])} c{c}' for c in self.key)} FROM gone)"
-            cursor.execute(f"DELETE FROM {self.name} USING {gone} gone WHERE {same}")
+            cursor.execute(f"DELETE FROM {self.name} USING {gone} gone WHERE {self.same_key(self.name, 'gone')}")
             cursor.unregister("gone")
         if new:
             self.insert(new, cursor)

@@ -7,6 +7,7 @@ then read. A union of access paths, used for OR, has one reader for each *arm*.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import product
 from typing import Any
 
@@ -31,6 +32,11 @@ type Pairs = list[Pair]
 def _has_null(values: list[Any]) -> bool:
     """Test for NULL by identity. `None in values` would compare each value with None for equality."""
     return any(value is None for value in values)
+
+
+def _finds_nothing(values: Sequence[Any], nulls: int) -> bool:
+    """Whether more values are NULL than the `nulls` that stand for IS NULL, so that no row can match."""
+    return None in values and sum([value is None for value in values]) > nulls
 
 
 class AccessReader:
@@ -151,14 +157,12 @@ class AccessReader:
         high = None if self._high is None else self._high(row, ctx)
         if (low is not None and low.value is None) or (high is not None and high.value is None):
             return []
-        if self._finds_nothing(values):
+        if _finds_nothing(values, self._nulls):
             return []
         shard = self._shard_values(row, ctx)
+        if shard is not None and _finds_nothing(shard, self.access.shard_nulls):
+            return []
         return self.space.spans(values, low, high, shard, not_null=self.access.not_null, finds_null=True)
-
-    def _finds_nothing(self, values: tuple[Any, ...]) -> bool:
-        """Whether one of the values is NULL in a condition other than IS NULL, so that no row can match."""
-        return None in values and sum([value is None for value in values]) > self._nulls
 
     def _region_spans(self, region: Searches, row: Any, ctx: Any) -> list[Bounds]:
         """Return the spans for the searches on the column after the equalities. They can overlap."""
@@ -166,9 +170,11 @@ class AccessReader:
         if not stretches:
             return []
         shard = self._shard_values(row, ctx)
+        if shard is not None and _finds_nothing(shard, self.access.shard_nulls):
+            return []
         spans: list[Bounds] = []
         for values in each(self._combinations(row, ctx)):
-            if not self._finds_nothing(values):
+            if not _finds_nothing(values, self._nulls):
                 spans += self.space.spans_in(values, stretches, shard)
         return spans
 

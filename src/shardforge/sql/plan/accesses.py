@@ -65,6 +65,8 @@ class Access:
     not_null: bool = False
     """An alternative to bounds: the next column IS NOT NULL."""
     shard: tuple[Expression, ...] | None = None
+    shard_nulls: int = 0
+    """How many values of `shard` stand for IS NULL. With any further NULL among them, nothing matches."""
     point: bool = False
     merged: bool = False
     reverse: bool = False

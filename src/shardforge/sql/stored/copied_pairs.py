@@ -94,7 +94,7 @@ def _key_maker(table: Table, index: Index) -> Callable[[Sequence[Any]], bytes]:
     def key(row: Sequence[Any]) -> bytes:
         values = [row[position[part.column_id]] for part in index.columns]
         shard = [row[position[column]] for column in space.shard_key]
-        if index.unique and (index.nulls_not_distinct or None not in values):
+        if index.unique and (space.nulls_are_equal or None not in values):
             return space.unique_key(values, shard)
         return space.plural_key([*values, *(row[position[p.column_id]] for p in table.indexes[0].columns)], shard)
 

@@ -60,7 +60,6 @@ def test_keys_of_whole_columns(kind: str, nulls: float, order: str) -> None:
     table = table_of(Sharding(kind, (1,) if kind == "colocated" else ()), recorded(order))
     writer = RowWriter(table)
     rows = rows_of([oids.TEXT if t == oids.BPCHAR else t for t in TYPES], 60, 5, nulls)
-    rows = [row for row in rows if None not in row[:2]]
     block = BlockReader(table.layouts, {}).read(stored_rows([writer.encode(row) for row in rows]))
     found, unique = EntryMaker(table, table.indexes[0]).keys(block, len(rows))
     assert found.to_pylist() == [writer.row_key(row) for row in rows]

@@ -155,7 +155,7 @@ class IndexWriter:
         if self._predicate is not None and not self._predicate(row, ctx):
             return None
         values = self._values(row, ctx)
-        if self.index.unique and (self.index.nulls_not_distinct or None not in values):
+        if self.index.unique and (None not in values or self.space.nulls_are_equal):
             return Entry(self.space.unique_key(values, self.shard(row)), unique=True)
         key = self.space.plural_key([*values, *self._primary(row)], self.shard(row))
         return Entry(key, unique=False)

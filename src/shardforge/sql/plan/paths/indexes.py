@@ -289,7 +289,8 @@ class _IndexPaths:
         """Build the path for these equalities and bounds."""
         index, own, space = self._index, len(self._index.columns), self._space
         complete = len(equal) >= own
-        point = complete and index.unique and not any(term.null for term in equal)
+        shard_nulls = sum(term.null for term in shard or ())
+        point = complete and index.unique and not shard_nulls and not any(term.null for term in equal)
         taken = [*equal, *(term for term in (low, high) if term is not None), *(shard or ())]
         exact = {id(term.condition): term.condition for term in taken if term.exact}
         access = Access(
@@ -298,6 +299,7 @@ class _IndexPaths:
             low=self._bound(low, GREATER_EQUAL, space, len(equal)),
             high=self._bound(high, LESS_EQUAL, space, len(equal)),
             shard=None if shard is None else tuple(term.value for term in shard),
+            shard_nulls=shard_nulls,
             point=point,
             conditions=tuple((exact | {id(condition): condition for condition in self._implied}).values()),
             asked=tuple({id(term.condition): term.condition for term in taken}.values()),
@@ -371,8 +373,8 @@ def _match_terms(
 
 
 def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
-    """Return the terms that fix the shard key, if each of its columns has a single value."""
-    single = {t.place: t for t in reversed(terms) if t.strategy == EQUAL and not t.many and not t.null}
+    """Return the terms that fix the shard key, if each of its columns has a single value or IS NULL."""
+    single = {t.place: t for t in reversed(terms) if t.strategy == EQUAL and not t.many}
     known = bool(space.shard_key) and all(attnum in single for attnum in space.shard_key)
     return [single[attnum] for attnum in space.shard_key] if known else None
 

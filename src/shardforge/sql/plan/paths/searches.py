@@ -88,8 +88,9 @@ def ctid_searches(places: KeyColumns, conditions: Sequence[Expression], estimate
     if ctid is None:
         return
     number = ctid_column(scan.table)
-    # A ctid that is derived from one column cannot locate its row if the shard key includes other columns.
-    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:
+    # A ctid that is derived from one column cannot locate its row if the row's key includes other columns.
+    row_key = {*scan.table.sharding.shard_key, *(part.column_id for part in scan.table.indexes[0].columns)}
+    if number is not None and row_key != {number}:
         return
     for own, search in candidates(conditions, CTID, 0):
         is_ctid = isinstance(own, tree.ColumnRef) and own.column == ctid
