@@ -205,7 +205,7 @@ class Table(msgspec.Struct, frozen=True):
     storage_id: int = 0
     """The number that identifies the table's rows in keys. It differs from `id` after TRUNCATE or a rewrite."""
     options: tuple[str, ...] = ()
-    """Storage parameters, stored as given. Only shard_key and sharding have an effect (see `sharding`)."""
+    """Storage parameters, stored as given. The values of shard_key and sharding may be stale (`stored.layouts`)."""
     constraint_comments: dict[str, str] = {}
     row_estimate: float = -1.0
     """The row count from an older release's ANALYZE, or -1. Used until the table has statistics."""

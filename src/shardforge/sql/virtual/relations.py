@@ -25,6 +25,7 @@ from shardforge.sql.catalog.relations import GLOBAL_TABLESPACE, SEQUENCE_COLUMNS
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.holders import rewrite_oid
+from shardforge.sql.stored.layouts import shown_options
 from shardforge.sql.stored.rules import ruled
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.base import STORED_TEXT
@@ -149,7 +150,7 @@ def relation_classes(ctx: VirtualContext) -> Iterator[Record]:
             "relpersistence": persistence(relation),
         }
         if isinstance(relation, Table):
-            indexes = visible_indexes(relation)
+            indexes, options = visible_indexes(relation), shown_options(relation)
             yield _class(
                 **common,
                 reltype=relation.type_oid,
@@ -170,7 +171,7 @@ def relation_classes(ctx: VirtualContext) -> Iterator[Record]:
                 relrowsecurity=relation.row_security,
                 relforcerowsecurity=relation.forces_row_security,
                 relreplident=relation.replica_identity,
-                reloptions=Array(relation.options) if relation.options else None,
+                reloptions=Array(options) if options else None,
                 relfilenode=0 if relation.partitioning else relation.storage_id,
             )
             for index in indexes:

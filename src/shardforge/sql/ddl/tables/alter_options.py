@@ -6,8 +6,6 @@ CREATE TABLE, before any row is read.
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
@@ -26,10 +24,9 @@ from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
 from shardforge.sql.ddl.tables.text_orders import with_new_row_keys, with_placement
 from shardforge.sql.ddl.tablespaces import check_tablespace
+from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, own_layout
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
-
-_SHARDING_OPTIONS: Final = frozenset({"shard_key", "sharding"})
 
 
 def _check_shard_column(column: Column) -> None:
@@ -61,11 +58,11 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     If RESET leaves neither, the table gets the configured default sharding.
     """
     options = changed_options(table.options, command)
-    named = _SHARDING_OPTIONS & named_options(command)
+    named = named_options(command) & LAYOUT_OPTIONS
     if command["subtype"] == "AT_ResetRelOptions":
-        named &= {option.partition("=")[0] for option in table.options}
-    elif named:
-        options = {name: value for name, value in options.items() if name not in _SHARDING_OPTIONS - named}
+        named &= own_layout(table).keys()
+    if named:
+        options = {name: value for name, value in options.items() if name not in LAYOUT_OPTIONS - named}
     new = replace(table, options=kept(options))
     if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
         new = replace(new, sharding=sharding)

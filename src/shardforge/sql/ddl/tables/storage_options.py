@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Sharding
 from shardforge.sql.ddl.context import Node
 from shardforge.sql.parse.options import constant_text
+from shardforge.sql.stored.layouts import shard_key_names
 from shardforge.sql.types.registry import format_type, type_by_oid
 
 _INT_MAX: Final = 2**31 - 1
@@ -193,7 +193,7 @@ def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) 
     if strategy is not None:
         raise QueryError('"shard_key" and "sharding" cannot be given together', "22023")
     ids = []
-    for name in (part.strip(BLANKS) for part in shard_key.split(",")):
+    for name in shard_key_names(shard_key):
         if name not in columns:
             raise QueryError(f'column "{name}" named in shard_key does not exist', "42703")
         ids.append(columns[name])
