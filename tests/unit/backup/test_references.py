@@ -56,7 +56,7 @@ WITHOUT_OIDS = {
     "Role": "name verifier connection_limit settings comment valid_until",
     "Routine": "name language kind volatility parallel settings library version comment",
     "Rule": "name event enabled comment",
-    "Schema": "name comment temporary_session temporary_start",
+    "Schema": "name comment temporary_session temporary_start default_shard_key",
     "SearchConfiguration": "name version comment",
     "SearchDictionary": "name template options files version comment",
     "SearchMapping": "token",

@@ -527,6 +527,8 @@ class Schema(msgspec.Struct, frozen=True):
     acl: AccessList = None
     temporary_start: int = 0
     """Identifies the process (by its incarnation, unique to each start) that runs the temporary schema's session."""
+    default_shard_key: Annotated[tuple[str, ...], Declared(ClusterVersion.V0_7, copied=True)] = ()
+    """The column names that become the shard key of a new table that has them all."""
 
 
 class Database(msgspec.Struct, frozen=True):

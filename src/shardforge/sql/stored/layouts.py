@@ -12,6 +12,7 @@ from typing import Final
 
 from shardforge.encoding.letters import BLANKS
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 LAYOUT_OPTIONS: Final = frozenset({"shard_key", "sharding"})
 _NAME: Final = re.compile(rf'[{BLANKS}]*"((?:[^"]|"")*)"[{BLANKS}]*,|([^,]*),')
@@ -48,6 +49,17 @@ def own_layout(table: Table) -> dict[str, str]:
         return {"sharding": sharding.kind}
     names = {column.id: column.name for column in table.columns}
     return {"shard_key": shard_key_text(names[attnum] for attnum in sharding.shard_key)}
+
+
+def inherited_layout(catalog: CatalogSnapshot, table: Table) -> dict[str, str]:
+    """The option of a partition's nearest ancestor that declares a layout, if there is one."""
+    parent = None if table.bound is None else catalog.table_by_id(table.bound.parent)
+    return {} if parent is None else layout_in_force(catalog, parent)
+
+
+def layout_in_force(catalog: CatalogSnapshot, table: Table) -> dict[str, str]:
+    """The table's own option, or else the one that it inherits."""
+    return own_layout(table) or inherited_layout(catalog, table)
 
 
 def shown_options(table: Table) -> tuple[str, ...]:

@@ -24,7 +24,7 @@ from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
 from shardforge.sql.ddl.tables.text_orders import with_new_row_keys, with_placement
 from shardforge.sql.ddl.tablespaces import check_tablespace
-from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, own_layout
+from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, inherited_layout, own_layout
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -52,23 +52,38 @@ def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
     return sharding
 
 
+def with_sharding(ddl: Ddl, table: Table, sharding: Sharding) -> Table:
+    """The descriptor of a table after its rows and index entries have moved to another layout."""
+    table = replace(table, sharding=sharding)
+    indexes = with_new_row_keys(ddl, table, table.indexes[0]), *table.indexes[1:]
+    return replace(table, indexes=tuple(with_placement(table, index) for index in indexes))
+
+
+def names_layout(command: Node) -> bool:
+    """Whether a command is SET or RESET (...) with shard_key or sharding."""
+    is_about_options = command["subtype"] in ("AT_SetRelOptions", "AT_ResetRelOptions")
+    return is_about_options and not LAYOUT_OPTIONS.isdisjoint(named_options(command))
+
+
 async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
     """Execute SET or RESET (...). The options shard_key and sharding exclude each other: setting one removes the other.
 
-    If RESET leaves neither, the table gets the configured default sharding.
+    If RESET leaves neither, a partition follows its parent, and any other table gets the configured default sharding.
+    The table's own partitions follow at the end of the statement (`partition_layouts`), when they have its new columns.
     """
     options = changed_options(table.options, command)
     named = named_options(command) & LAYOUT_OPTIONS
-    if command["subtype"] == "AT_ResetRelOptions":
+    resets = command["subtype"] == "AT_ResetRelOptions"
+    if resets:
         named &= own_layout(table).keys()
     if named:
         options = {name: value for name, value in options.items() if name not in LAYOUT_OPTIONS - named}
     new = replace(table, options=kept(options))
-    if named and (sharding := sharding_for(ddl, table, options)) != table.sharding:
-        new = replace(new, sharding=sharding)
-        indexes = with_new_row_keys(ddl, new, new.indexes[0]), *new.indexes[1:]
-        new = replace(new, indexes=tuple(with_placement(new, index) for index in indexes))
-        return await rewrite(ddl, table, new, copied_columns(table, new))
+    layout = inherited_layout(ddl.catalog, table) if resets else options
+    if named and (sharding := sharding_for(ddl, table, layout)) != table.sharding:
+        new = with_sharding(ddl, new, sharding)
+        if table.partitioning is None:
+            return await rewrite(ddl, table, new, copied_columns(table, new))
     return await ddl.revise(new)
 
 

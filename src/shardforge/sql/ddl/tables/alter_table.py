@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import has_children
-from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bind.partitions import partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -46,6 +46,7 @@ from shardforge.sql.ddl.tables.partition_changes import (
     detach_partition,
     for_partition,
 )
+from shardforge.sql.ddl.tables.partition_layouts import pass_layout_on
 from shardforge.sql.ddl.tables.partition_rules import check_commands
 from shardforge.sql.ddl.tables.partitions import pass_on, propagate_drops
 from shardforge.sql.ddl.tables.storage_options import changed_options, kept
@@ -147,6 +148,8 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
             await pass_on(ddl, replace(found, indexes=(*found.indexes, *updated.indexes)))
         else:
             await _alter_partitions(ddl, found, updated, node)
+        if any(map(options.names_layout, commands)):  # even with ONLY, because the partitions hold all the rows
+            await pass_layout_on(ddl, found)
     return tag
 
 
@@ -247,7 +250,12 @@ async def _can_rewrite_online(ddl: Ddl, table: Table, commands: list[Node]) -> b
     """
     if len(commands) > 1 or commands[0]["subtype"] not in _REWRITING or not ddl.alone:
         return False
-    return await has_rows(ddl, table, more_than=ROWS_UNDER_THE_LOCK)
+    tree = with_partitions(ddl.catalog, table) if options.names_layout(commands[0]) else [table]
+    stored = [one for one in tree if one.partitioning is None]
+    for one in stored:
+        if await has_rows(ddl, one, more_than=ROWS_UNDER_THE_LOCK // len(stored)):
+            return True
+    return False
 
 
 _ACTIONS: Final = {

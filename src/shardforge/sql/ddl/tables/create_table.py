@@ -28,6 +28,7 @@ from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, 
 from shardforge.sql.ddl.tables import partitions
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_options import sharding_for
+from shardforge.sql.ddl.tables.default_shard_keys import default_layout
 from shardforge.sql.ddl.tables.definition import (
     ColumnDefinition,
     Definition,
@@ -48,6 +49,7 @@ from shardforge.sql.ddl.tables.text_orders import first_text_order, with_placeme
 from shardforge.sql.ddl.tables.typed_tables import table_type
 from shardforge.sql.ddl.tablespaces import DEFAULT_TABLESPACE, check_tablespace
 from shardforge.sql.ddl.types import require_storable, require_usage
+from shardforge.sql.stored.layouts import has_explicit_layout, layout_in_force
 from shardforge.sql.types.registry import type_by_oid
 
 Options = dict[str, Any]
@@ -87,7 +89,8 @@ async def create_table(ddl: Ddl, node: Node) -> str:
                 raise unsupported("this element of CREATE TABLE")
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
     inherited = merge(ddl, parents, definition) if parents else None
-    table, extras = await _build(ddl, schema, relation, definition, options, node.get("partspec"))
+    layout = None if parent is None else layout_in_force(ddl.catalog, parent)
+    table, extras = await _build(ddl, schema, relation, definition, options, layout, node.get("partspec"))
     table = with_not_nulls(ddl, table, definition.not_nulls, parents if parent is None else [parent])
     if inherited is not None:
         table = await with_inherited_definitions(ddl, table, inherited)
@@ -150,9 +153,15 @@ async def free_or_skip(ddl: Ddl, schema: Schema, name: str, *, skip: bool) -> bo
 
 
 async def _build(
-    ddl: Ddl, schema: Schema, relation: Node, definition: Definition, options: Options, partition_by: Node | None = None
+    ddl: Ddl,
+    schema: Schema,
+    relation: Node,
+    definition: Definition,
+    options: Options,
+    layout: Options | None,
+    partition_by: Node | None = None,
 ) -> tuple[Table, build.Extras]:
-    """Build the descriptor of a new table."""
+    """Build the descriptor of a new table. `layout` applies if `options` has none; None means the schema's default."""
     oid, row_type = await ddl.new_oid(), await ddl.new_row_type()
     table = Table(
         id=TableId(oid),
@@ -198,7 +207,11 @@ async def _build(
         table = await build.add_key(ddl, table, key)
     for exclusion in definition.exclusions:
         table = await with_exclusion(ddl, table, exclusion)
-    table = replace(table, sharding=sharding_for(ddl, table, options))
+    if has_explicit_layout(table):
+        layout = options
+    elif layout is None:
+        layout = default_layout(ddl, schema, table)
+    table = replace(table, sharding=sharding_for(ddl, table, layout))
     table = replace(table, indexes=tuple(with_placement(table, index) for index in table.indexes))
     if build.storage_key(table) is None:
         table = build.add_rowid(ddl, table)
@@ -216,7 +229,7 @@ async def _write(ddl: Ddl, table: Table, extras: build.Extras) -> None:
 
 
 async def create_table_for_query(
-    ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool
+    ddl: Ddl, into: Node, columns: Sequence[OutputColumn], *, if_not_exists: bool, is_view: bool = False
 ) -> Table | None:
     """Create the empty table for CREATE TABLE AS or SELECT INTO. Returns None if IF NOT EXISTS skips it."""
     _refuse(into)
@@ -242,7 +255,7 @@ async def create_table_for_query(
             ColumnDefinition(column_name, type_oid, column.typmod, collation=collation, domain=column.domain)
         )
     options = read_options(into.get("options", []))
-    table, extras = await _build(ddl, schema, relation, definition, options)
+    table, extras = await _build(ddl, schema, relation, definition, options, {} if is_view else None)
     table = replace(table, on_commit=_on_commit(schema, into.get("onCommit")))
     await _write(ddl, table, extras)
     return ddl.catalog.table_by_id(table.id)

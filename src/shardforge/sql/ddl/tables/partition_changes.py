@@ -23,6 +23,7 @@ from shardforge.sql.ddl.routines.triggers import ENABLED, refuse_row_transitions
 from shardforge.sql.ddl.tables import not_null
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.inheritance import matching_check, matching_column
+from shardforge.sql.ddl.tables.partition_layouts import take_layout, with_kept_layout
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.partitions import (
     check_rows,
@@ -122,6 +123,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         if key.target == partition.id:
             message = f'cannot attach table "{partition.name}" as a partition because it is referenced by foreign key'
             raise QueryError(f'{message} "{key.name}"', "0A000")
+    partition = await take_layout(ddl, table, partition)
     await _lock_related(ddl, table)
     await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
     updated = ddl.existing_table(table.id)
@@ -194,7 +196,7 @@ async def detach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
         raise QueryError(f'relation "{found.name}" is not a partition of relation "{table.name}"', "42P01")
     partition = await ddl.lock(found, ddl.strongest_lock(table))
     detached = replace(
-        partition,
+        with_kept_layout(ddl, partition),
         bound=None,
         indexes=tuple(replace(index, parent=0) for index in partition.indexes),
         foreign_keys=tuple(replace(key, parent=0) for key in partition.foreign_keys),

@@ -57,7 +57,8 @@ async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     if uses_temporary(ddl, query):
         raise QueryError("materialized views must not use temporary tables or views", "0A000")
     await ddl.keep((*query.depends_on, *query.depends_on_routines))
-    table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists")))
+    skip = bool(node.get("if_not_exists"))
+    table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=skip, is_view=True)
     if table is None:
         return None
     columns = tuple(visible_columns(table))
