@@ -229,6 +229,17 @@ async def test_stored_rows_are_copied_by_files(
         assert await run(session, "SELECT b FROM t WHERE a = 8") == []
 
 
+async def test_workers_copy_a_relabeled_column_unchanged(small: list[int]) -> None:
+    async with made() as (_, session):
+        await filled(session)
+        await run(session, "SET timezone = 'UTC'")
+        await run(session, "ALTER TABLE t ADD at timestamp DEFAULT '2024-01-01'")
+        small.clear()
+        await run(session, "ALTER TABLE t ALTER a TYPE bigint USING a::bigint, ALTER at TYPE timestamptz")
+        assert small
+        assert await run(session, "SELECT DISTINCT at::text FROM t") == [("2024-01-01 00:00:00+00",)]
+
+
 @pytest.mark.parametrize("rows_a_worker", [100, 10_000])
 @pytest.mark.parametrize(
     ("change", "message"),

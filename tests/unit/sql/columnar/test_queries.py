@@ -284,6 +284,19 @@ async def test_changed_tables_are_copied_anew(node, session):
     assert node.telemetry.columnar_queries_total == 3
 
 
+async def test_a_type_change_that_keeps_the_storage_reaches_the_copy(node, session):
+    await run(session, "SET timezone = 'UTC'")
+    await run(session, "CREATE TABLE fee (amount numeric(4, 2), at timestamp)")
+    await run(session, f"INSERT INTO fee SELECT 1.5, '2024-01-01' FROM generate_series(1, {ROWS})")
+    query = "SELECT max(amount), max(at) FROM fee"
+    assert (await run_text(session, query))[0] == [["1.50", "2024-01-01 00:00:00"]]
+    await run(session, "ALTER TABLE fee ALTER amount TYPE numeric(18, 2), ALTER at TYPE timestamptz")
+    await run(session, "INSERT INTO fee VALUES (123456789012.25)")
+    await run(session, "SET timezone = 'Europe/Paris'")
+    assert (await run_text(session, query))[0] == [["123456789012.25", "2024-01-01 01:00:00+01"]]
+    assert node.telemetry.columnar_queries_total == 2
+
+
 async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     await run(session, "SELECT count(*) FROM person, sale WHERE person = person.id")
     await run(session, "UPDATE person SET born = 'infinity' WHERE id = 1")

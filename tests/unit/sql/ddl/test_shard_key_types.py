@@ -8,7 +8,8 @@ import pytest
 
 from shardforge.encoding.keys import can_be_key
 from shardforge.encoding.storedtypes import KIND_OF, kind_of
-from shardforge.sql.ddl.tables import alter_options
+from shardforge.sql.ddl.tables import alter_options, alter_table
+from tests.beside_writers import after_the_copy, described, indexes_agree
 from tests.inprocess import failure, on_disk, run, run_script, running_node, session_of
 
 ACCEPTED = {
@@ -78,8 +79,64 @@ async def test_other_shard_keys_are_refused_by_create_and_alter(session) -> None
         created = await failure(session, f"CREATE TABLE t{number} (k {name}) WITH (shard_key = 'k')")
         await run(session, f"CREATE TABLE t{number} (k {name})")
         altered = await failure(session, f"ALTER TABLE t{number} SET (shard_key = 'k')")
-        for error in (created, altered):
+        await run(session, f"CREATE TABLE u{number} (k text) WITH (shard_key = 'k')")
+        retyped = await failure(session, f"ALTER TABLE u{number} ALTER k TYPE {name} USING NULL")
+        for error in (created, altered, retyped):
             assert (error.sqlstate, error.message) == ("0A000", f"{message} is not supported"), name
+
+
+@pytest.mark.parametrize("key", [", PRIMARY KEY (k, n)", ""])
+async def test_the_type_of_a_shard_key_changes_beside_writers(
+    node, session, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)
+    await run_script(
+        session,
+        f"""CREATE EXTENSION citext;
+        CREATE TABLE t (k int, n int UNIQUE, m int, UNIQUE (k, m){key}) WITH (shard_key = 'k');
+        INSERT INTO t SELECT g % 3, g, g FROM generate_series(1, 9) g""",
+    )
+    other, sharding = session_of(node), (await described(session)).sharding
+    for number, name in enumerate(("bigint", "varchar(20)", "citext", "smallint USING k::text::int"), start=10):
+        with monkeypatch.context() as patch:
+            async with after_the_copy(patch).beside(session, f"ALTER TABLE t ALTER k TYPE {name}") as altering:
+                await run(other, f"INSERT INTO t VALUES ('7', {number}, {number})")
+                await run(other, f"UPDATE t SET k = '7' WHERE n = {number - 9}")
+            await altering
+        assert (await described(session)).sharding == sharding
+        assert await run(other, "SELECT count(*) FROM t WHERE k = '7'") == [(2 * (number - 9),)], name
+        await indexes_agree(node, session)
+
+
+async def test_a_volatile_shard_key_is_computed_under_the_lock(node, session, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)
+    await run_script(session, "CREATE TABLE t (k int) WITH (shard_key = 'k'); INSERT INTO t VALUES (1), (2)")
+    sql = "ALTER TABLE t ALTER k TYPE uuid USING gen_random_uuid()"
+    async with after_the_copy(monkeypatch).beside(session, sql) as altering:
+        assert node.instance.catalog.locks.exclusive
+    await altering
+    await indexes_agree(node, session)
+
+
+async def test_the_shard_key_of_partitions_grows(node, session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE tenant (k int PRIMARY KEY) WITH (shard_key = 'k');
+        CREATE TABLE t (k int REFERENCES tenant, n int, PRIMARY KEY (k, n))
+            PARTITION BY LIST (n) WITH (shard_key = 'k');
+        CREATE TABLE one PARTITION OF t FOR VALUES IN (1) WITH (shard_key = 'k');
+        CREATE TABLE rest PARTITION OF t DEFAULT WITH (shard_key = 'k');
+        INSERT INTO tenant VALUES (7);
+        INSERT INTO t VALUES (7, 1), (7, 2);
+        ALTER TABLE tenant ALTER k TYPE bigint;
+        ALTER TABLE t ALTER k TYPE bigint;
+        INSERT INTO tenant VALUES (5000000000);
+        INSERT INTO t VALUES (5000000000, 1), (5000000000, 2)""",
+    )
+    for tenant in (7, 5000000000):
+        assert await run(session, f"SELECT n FROM t WHERE k = {tenant} ORDER BY n") == [(1,), (2,)]
+    for name in ("one", "rest"):
+        await indexes_agree(node, session, name)
 
 
 async def test_a_table_that_has_a_refused_shard_key_still_opens(

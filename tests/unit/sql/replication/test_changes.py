@@ -148,6 +148,20 @@ async def test_old_changes_are_read_by_the_definitions_of_their_time(both):
     assert (await rows(both.copy, "child"), await rows(both.copy, "gone")) == ([], ["(5)"])
 
 
+async def test_rows_are_sent_across_a_type_change_that_keeps_the_storage(both):
+    await both.at_both("CREATE TABLE t (a numeric(3, 1) PRIMARY KEY, b cidr)")
+    await both.subscribe()
+    widen = "ALTER TABLE t ALTER a TYPE numeric(9, 1), ALTER b TYPE inet"
+    await both.copy.execute(widen)
+    await both.source.execute("INSERT INTO t VALUES (1, '10/8')")
+    await both.source.execute(
+        f"INSERT INTO t VALUES (2, '10.0.0.2'); {widen}; INSERT INTO t VALUES (1000, '10.0.0.3/8');"
+        " UPDATE t SET a = 2000 WHERE a = 1"
+    )
+    await both.caught_up()
+    assert sorted(await rows(both.copy, "t")) == ["(1000.0,10.0.0.3/8)", "(2.0,10.0.0.2)", "(2000.0,10.0.0.0/8)"]
+
+
 async def test_transactions_beyond_every_buffer_arrive_whole(monkeypatch):
     monkeypatch.setattr(change_watcher, "HINTS_MAX", 200)
     monkeypatch.setattr(applier, "GATHERED_CHANGES", 300)

@@ -9,13 +9,11 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATRewriteTables, ATColu
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql import pgdata
 from shardforge.sql.bind import bind_default
 from shardforge.sql.bind.inheritance import descendants
 from shardforge.sql.bind.partitions import with_partitions
@@ -26,9 +24,8 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.definition import Definition, read_column
-from shardforge.sql.ddl.tables.type_casts import admits_all, casts_of
+from shardforge.sql.ddl.tables.type_casts import casts_of, has_constraints, only_relabels
 from shardforge.sql.stored.expressions import is_volatile
-from shardforge.sql.types import oids
 
 # The bits of pg_event_trigger_table_rewrite_reason.
 _PERSISTENCE: Final = 1
@@ -36,7 +33,6 @@ _NEW_VALUES: Final = 2
 _NEW_TYPE: Final = 4
 
 _PERSISTENCE_COMMANDS: Final = ("AT_SetLogged", "AT_SetUnLogged")
-_UTC: Final = re.compile(r"(?i)(etc/)?(utc|uct|gmt|zulu|universal|greenwich)([+-]?0)?|<[+-]00>[+-]00")
 
 
 async def announce_rewrites(ddl: Ddl, node: Node) -> None:
@@ -86,7 +82,7 @@ def _computes_values(ddl: Ddl, table: Table, node: Node) -> bool:
     new = read_column(ddl, node, table.name, Definition())
     if new.virtual:
         return False
-    if new.serial or new.identity or new.generated is not None or _has_constraints(ddl, new.domain):
+    if new.serial or new.identity or new.generated is not None or has_constraints(ddl, new.domain):
         return True
     column = Column(0, new.name, new.type_oid, new.typmod, domain=new.domain)
     if new.default is None:
@@ -96,23 +92,7 @@ def _computes_values(ddl: Ddl, table: Table, node: Node) -> bool:
     return text is not None and is_volatile(bind_default(text, column, expressions.environment(ddl)))
 
 
-def _has_constraints(ddl: Ddl, oid: int) -> bool:
-    domain = ddl.catalog.domain_by_id(oid)
-    return domain is not None and (bool(domain.checks) or domain.not_null or _has_constraints(ddl, domain.parent))
-
-
 def _converts_values(ddl: Ddl, column: Column, node: Node) -> bool:
     """Whether a type change does more than relabel the column's values."""
     casts = casts_of(ddl, column, node)
-    return casts is None or any(
-        (new.domain != old.domain and _has_constraints(ddl, new.domain))
-        or not (_is_relabeled(ddl, old.oid, new.oid) and admits_all(old, new))
-        for old, new in casts
-    )
-
-
-def _is_relabeled(ddl: Ddl, old: int, new: int) -> bool:
-    if {old, new} == {oids.TIMESTAMP, oids.TIMESTAMPTZ}:
-        return _UTC.fullmatch(ddl.ctx.settings.get("timezone") or "") is not None
-    cast = pgdata.casts().get((old, new))
-    return old == new or (cast is not None and cast.castmethod == "b")
+    return casts is None or not all(only_relabels(ddl, *cast) for cast in casts)

@@ -2,7 +2,7 @@
 
 All columns change together: the table is rewritten once, and every USING expression sees the old values of all columns.
 Defaults, checks, indexes and foreign keys on a changed column are rebound to the new types and revalidated by the
-rewrite.
+rewrite. If the stored values need no conversion (`type_casts`), only the descriptor changes.
 
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, ATExecAlterColumnType).
 """
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bulk.convertible import is_convertible
@@ -26,6 +26,7 @@ from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
+    checks_over,
     columns_of_index,
     evaluator,
     verify_virtual,
@@ -48,19 +49,22 @@ from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.alter_options import sharding_for
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_text_order
-from shardforge.sql.ddl.tables.type_casts import casts_of, gives_equal_value
+from shardforge.sql.ddl.tables.type_casts import TEXTS, casts_of, gives_equal_value, keeps_stored_form
 from shardforge.sql.ddl.types import column_type
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored
 from shardforge.sql.objects.addresses import column_address
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.definitions import collation_below
-from shardforge.sql.stored.expressions import columns_of, is_volatile
-from shardforge.sql.types.registry import format_type
+from shardforge.sql.stored.expressions import columns_of, columns_read, is_volatile
+from shardforge.sql.stored.layouts import shard_key_text
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.registry import format_type, input_function, output_function
 
 
 class Retyped(NamedTuple):
@@ -97,20 +101,24 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     new = with_text_order(ddl, table, _rebind_dependents(ddl, table, new, set(columns), rewrites=bool(rewritten)))
     if rewritten:  # the rewrite regenerates all keys
         new = _with_new_keys(ddl, new, set(rewritten))
-    new = replace(new, layouts=(*new.layouts[:-1], build.row_layout(new)))
+    # Readers take a value's type from its row's layout, so the kept columns get their new types in all layouts.
+    kept = {i: column.new.type_oid for i, column in columns.items() if column.kept}
+    layouts = tuple(tuple((i, kept.get(i, oid)) for i, oid in layout) for layout in table.layouts)
+    new = replace(new, layouts=(*layouts[:-1], build.row_layout(new)))
     _check_foreign_keys(ddl, new, set(columns))
     if not rewritten:
         await ddl.lock_exclusively(table)
         new = await ddl.revise(new)
     else:
-        key_columns = {part.column_id for part in table.indexes[0].columns}
+        key_columns = {*table.sharding.shard_key, *(part.column_id for part in table.indexes[0].columns)}
         gets_row_id = new.indexes[0].id != table.indexes[0].id
         if gets_row_id or any(i in key_columns and is_volatile(column.value) for i, column in rewritten.items()):
             # An online rewrite recomputes a row's new key to apply concurrent changes. That is impossible if the key is
             # a newly allocated row number or comes from a volatile expression.
             await ddl.lock_exclusively(table)
         values = {i: _evaluator(ddl, table, column) for i, column in rewritten.items()}
-        new = await rewrite_columns(ddl, table, new, values, [i for i in rewritten if columns[i].equal])
+        equal = [i for i, column in rewritten.items() if column.equal]
+        new = await rewrite_columns(ddl, replace(table, layouts=layouts), new, values, equal)
     await rewrite_statistics_expressions(ddl, table, new)
     for column in columns.values():
         # Check again: a dependent definition may have been added before the exclusive lock was taken.
@@ -147,11 +155,11 @@ def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
             "42611",
             detail=f'Column "{column.name}" is a generated column.',
         )
-    if column.id in table.sharding.shard_key:
-        raise unsupported(f'changing the type of shard_key column "{column.name}"')
     collation = column_collation(ddl, node, type_oid, domain)
     changed = replace(column, type_oid=type_oid, typmod=typmod, domain=domain, collation=collation)
     check_not_member(ddl, table, (changed,))
+    if column.id in table.sharding.shard_key:  # raises the errors of declaring the column as a shard key
+        sharding_for(ddl, build.replace_column(table, changed), {"shard_key": shard_key_text([column.name])})
     if column.identity and type_oid not in (20, 21, 23):  # bigint, smallint, integer
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     if column.virtual:
@@ -159,7 +167,6 @@ def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
         bind_generated(changed, table, expressions.environment(ddl))
         return Retyped(column, changed, tree.Const(None, type_oid), type_oid == column.type_oid, assigned=False)
     value = _conversion(ddl, table, changed, node)
-    same = _same_values(column, changed) and _collates_alike(ddl, table, column.collation, collation)
     casts = casts_of(ddl, column, node)
     if casts is None:
         return Retyped(column, changed, value, kept=False, assigned=False)
@@ -167,7 +174,11 @@ def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
     # Under a deterministic collation, strings are equal only if their bytes are.
     same_equality = column.collation == collation or not any(map(is_nondeterministic, (column.collation, collation)))
     equal = same_equality and all(gives_equal_value(*cast) for cast in casts)
-    return Retyped(column, changed, value, "raw_default" not in node and same, assigned, equal)
+    kept = all(keeps_stored_form(ddl, *cast) for cast in casts) and _computes_alike(ddl, table, column, changed)
+    if kept and column.missing is not None:
+        missing = input_function(column.type_oid, STORED_TEXT)(column.missing)
+        changed = replace(changed, missing=output_function(type_oid, STORED_TEXT)(missing))
+    return Retyped(column, changed, value, kept, assigned, equal)
 
 
 def _check_unused(ddl: Ddl, table: Table, column: Column) -> None:
@@ -208,14 +219,13 @@ def _conversion(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Expr
     )
 
 
-def _same_values(old: Column, new: Column) -> bool:
-    """Whether every value of the old type is valid in the new type and has the same encoding."""
-    if new.domain not in (0, old.domain):
-        return False
-    texts = {25, 1043}  # text and varchar
-    if old.type_oid in texts and new.type_oid in texts:
-        return new.typmod < 0 or (old.type_oid == new.type_oid and 0 <= old.typmod <= new.typmod)
-    return (old.type_oid, old.typmod) == (new.type_oid, new.typmod)
+def _computes_alike(ddl: Ddl, table: Table, old: Column, new: Column) -> bool:
+    """Whether keys, CHECKs and index expressions are certain to give the same results for the same stored values."""
+    if old.type_oid != new.type_oid and {old.type_oid, new.type_oid} != TEXTS:
+        texts = [text for index in table.indexes for text in index.texts]
+        if checks_over(table, {old.id}) or any(old.id in columns_read(table, text) for text in texts):
+            return False
+    return _collates_alike(ddl, table, old.collation, new.collation)
 
 
 def _collates_alike(ddl: Ddl, table: Table, old: str, new: str) -> bool:
