@@ -66,7 +66,7 @@ def set_config(context: EvalContext, name: str | None, value: str | None, local:
     if name is None:
         raise QueryError("SET requires parameter name", "22004")
     if value is None:
-        context.settings.reset(name)
+        context.settings.reset(name, local=bool(local))
     else:
         context.settings.set(name, value, local=bool(local))
     return context.settings.show(name)

@@ -81,7 +81,7 @@ def _assign(session: TransactionControl, node: Node) -> Outcome:
     if kind == "VAR_SET_VALUE":
         _set_value(session, name, value_of(node), local=local)
     elif kind in ("VAR_RESET", "VAR_SET_DEFAULT"):
-        settings.reset(name)
+        settings.reset(name, local=local)
     elif kind == "VAR_RESET_ALL":
         settings.reset_all()
     elif kind == "VAR_SET_CURRENT":

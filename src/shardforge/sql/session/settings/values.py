@@ -90,7 +90,9 @@ class Settings:
         self._session.update(dict.fromkeys(OIDS.values(), ""))
         self._reset = dict(self._session)
         self._current = dict(self._session)
-        self._undo: list[tuple[str, str | None, str | None]] = []
+        self._set_counts: dict[str, int] = {}
+        """The number of non-LOCAL SETs of each parameter that were not rolled back, even if they changed no value."""
+        self._undo: list[tuple[str, str | None, str | None, int]] = []
         self._logged_names: set[str] = set()
         """The names that already have an `_undo` entry since the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
@@ -273,8 +275,7 @@ class Settings:
             self._set_identity(name, value, local=local)
             return
         self._define(name)
-        if (name in SUPERUSERS and not self._is_superuser) or self._is_locked(name):
-            raise QueryError(f'permission denied to set parameter "{name}"', "42501")
+        self._check_permission(name)
         if name == COMMIT_KEY:
             self._check_commit_key(value, for_transaction=local)
         if name == "default_text_search_config" and self.catalog is not None:
@@ -317,9 +318,10 @@ class Settings:
             return self.acting_role(catalog.snapshot).superuser and self.acting_role(present).superuser
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
 
-    def _is_locked(self, name: str) -> bool:
-        """Whether this is an audit parameter that the user may neither set nor reset."""
-        return name in audit_policy.DEFAULTS and not self._is_superuser
+    def _check_permission(self, name: str) -> None:
+        """Raise 42501 if the user may neither set nor reset a parameter."""
+        if (name in SUPERUSERS or name in audit_policy.DEFAULTS) and not self._is_superuser:
+            raise QueryError(f'permission denied to set parameter "{name}"', "42501")
 
     def _set_identity(self, name: str, value: str | None, *, local: bool) -> None:
         """Implement SET ROLE and SET SESSION AUTHORIZATION. None restores the session's initial value."""
@@ -337,6 +339,8 @@ class Settings:
             becoming(present, name, target, role_in(present, values, SESSION))
         for key, new_value in becoming(catalog, name, target, role_in(catalog, values, SESSION)).items():
             self._put(key, new_value, local=local, refreshed=False)
+        if target is None and not local:  # the current session user may be a LOCAL one
+            self._session["is_superuser"] = "on" if role_in(catalog, self._session, SESSION).superuser else "off"
         if target is not None:
             self._role_names[str(target.id)] = target.name
         self._refresh()
@@ -382,7 +386,8 @@ class Settings:
         names |= {*IDENTITY, ROLE_OID, SESSION_OID, "is_superuser"} if names & set(IDENTITY) else set()
         for name in names:
             self._define(name)
-        before = [(name, self._session[name], self._current[name]) for name in sorted(names) if name in self._session]
+        counts = self._set_counts
+        before = [(name, counts.get(name, 0), self._current[name]) for name in sorted(names) if name in self._session]
         try:
             for name, value in clauses:
                 if _lowered(name) == COMMIT_KEY:
@@ -390,9 +395,9 @@ class Settings:
                 self.set(name, value, local=True)
             yield
         finally:
-            for name, session, current in before:
-                restored = current if self._session[name] == session else self._session[name]
-                self._put(name, restored, local=True, refreshed=False)
+            for name, count, current in before:
+                if counts.get(name, 0) == count:
+                    self._put(name, current, local=True, refreshed=False)
             self._refresh()
 
     def own_roles(self, catalog: CatalogSnapshot) -> tuple[Role, Role]:
@@ -405,25 +410,24 @@ class Settings:
             return catalog.role_by_id(self.definer.id) or self.definer
         return role_in(catalog, self._current, self._acting)
 
-    def reset(self, name: str) -> None:
-        """RESET one parameter."""
+    def reset(self, name: str, *, local: bool = False) -> None:
+        """RESET one parameter, or SET [LOCAL] it TO DEFAULT."""
         name = _lowered(name)
         if name in IDENTITY:
-            self._set_identity(name, None, local=False)
+            self._set_identity(name, None, local=local)
             return
         if "." not in name:
             check_changeable(parameter(name))
-        if self._is_locked(name):
-            raise QueryError(f'permission denied to set parameter "{name}"', "42501")
+        self._check_permission(name)
         if name == COMMIT_KEY:
             self._check_commit_key("", for_transaction=False)
         self._define(name)
-        self._put(name, self._reset.get(name, ""), local=False)
+        self._put(name, self._reset.get(name, ""), local=local)
 
     def reset_all(self) -> None:
         """RESET ALL. It keeps the user, the transaction's modes and commit key, and what the user may not reset."""
         preserved = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES, COMMIT_KEY}
-        if self._is_locked(audit_policy.LOG):
+        if not self._is_superuser:
             preserved.update(audit_policy.DEFAULTS)
         for name in list(self._current):
             known = PARAMETERS.get(name)
@@ -444,6 +448,7 @@ class Settings:
             for name in self._session.keys() - self._reset.keys():
                 del self._session[name], self._current[name]
                 self.changed.discard(name)
+                self._set_counts.pop(name, None)
             self._refresh_after([])
 
     def overrides(self) -> frozenset[tuple[str, str]]:
@@ -496,16 +501,17 @@ class Settings:
         current = self._current
         for mode, source in _MODE_DEFAULTS.items():
             default = "on" if reads_only and mode == "transaction_read_only" else current[source]
-            if current[mode] != default and all(name != mode for name, _, _ in self._undo):
+            if current[mode] != default and all(name != mode for name, _, _, _ in self._undo):
                 self.force(mode, default)
         self._defaults_version = self.version
 
     def _put(self, name: str, value: str, *, local: bool, refreshed: bool = True) -> None:
         if name not in self._logged_names:  # a trigger may set it for each of a million rows
             self._logged_names.add(name)
-            self._undo.append((name, self._session.get(name), self._current.get(name)))
+            self._undo.append((name, self._session.get(name), self._current.get(name), self._set_counts.get(name, 0)))
         if not local:
             self._session[name] = value
+            self._set_counts[name] = self._set_counts.get(name, 0) + 1
         if self._make_current(name, value) and refreshed:
             self._refresh_after([name])
 
@@ -527,7 +533,8 @@ class Settings:
         self._logged_names.clear()
         altered: list[str] = []
         while len(self._undo) > mark:
-            name, session, current = self._undo.pop()
+            name, session, current, count = self._undo.pop()
+            self._set_counts[name] = count
             _restore(self._session, name, session)
             if self._make_current(name, current):
                 altered.append(name)
@@ -540,7 +547,7 @@ class Settings:
         if not committed:
             self.rollback_to(0)
             return
-        altered = [name for name, _, _ in self._undo if self._make_current(name, self._session.get(name))]
+        altered = [name for name, _, _, _ in self._undo if self._make_current(name, self._session.get(name))]
         self._undo.clear()
         self._logged_names.clear()
         self._refresh_after(altered)
