@@ -35,6 +35,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files
 from shardforge.sql.ddl.backfill.checks import Rule, Test, verify_by_files
+from shardforge.sql.ddl.backfill.proofs import has_no_nulls, refers_to_nothing
 from shardforge.sql.ddl.backfill.worker_evaluation import ROWS_A_TURN
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
@@ -329,7 +330,9 @@ def columns_of_index(table: Table, index: Index) -> set[int]:
 
 
 async def verify_not_null(ddl: Ddl, table: Table, column: Column) -> None:
-    """Raise 23502 if any row has NULL in the column."""
+    """Raise 23502 if any row has NULL in the column. No row is read if a valid CHECK rules that out."""
+    if not column.virtual and has_no_nulls(ddl, table, column):
+        return
     condition = tree.NullTest(expressions.bind(ddl, table, quote_identifier(column.name)), negated=True)
     await verify_condition(ddl, table, condition, lambda: null_values_error(ddl, table, column.name))
 
@@ -352,6 +355,8 @@ async def keep_referenced(ddl: Ddl, target: Table) -> None:
 async def verify_foreign_key(ddl: Ddl, table: Table, key: ForeignKey, target: Table) -> None:
     """Raise 23503 if any row's key is missing from the referenced table."""
     rule = referenced(ddl.catalog, key, target)
+    if refers_to_nothing(ddl, table, key):
+        return
     keys = ReferencedKeys(rule)
     position = stored_positions(table)
     pick = picker([position[column_id] for column_id in key.columns])

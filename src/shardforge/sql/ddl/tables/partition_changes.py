@@ -128,7 +128,7 @@ async def attach_partition(ddl: Ddl, table: Table, command: Node) -> Table:
     await join(ddl, table, not_null.as_partition(table, partition), bound, empty=False)
     updated = ddl.existing_table(table.id)
     message = 'partition constraint of relation "{}" is violated by some row'
-    await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message)
+    await check_rows(ddl, ddl.catalog.table_by_id(partition.id) or partition, message, added=partition)
     return updated
 
 

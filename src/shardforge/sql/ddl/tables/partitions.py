@@ -47,6 +47,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     verify_foreign_key,
     verify_rows,
 )
+from shardforge.sql.ddl.backfill.proofs import stays_in_bounds
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
@@ -261,17 +262,22 @@ def _format_bound_value(value: Any, type_oid: int) -> str:
     return text if bare else "'" + text.replace("'", "''") + "'"
 
 
-async def check_rows(ddl: Ddl, table: Table, message: str, *, key_of: Table | None = None) -> None:
+async def check_rows(
+    ddl: Ddl, table: Table, message: str, *, key_of: Table | None = None, added: Table | None = None
+) -> None:
     """Raise 23514 if a partition has a row outside its bounds. `message` is formatted with the partition's name.
 
-    With `key_of`, only that table's partition key is evaluated, not those of the other levels.
+    With `key_of`, only that table's partition key is evaluated, not those of the other levels. `added` is the
+    new partition that makes the check necessary. Rows are then not read if their table's constraints prove them valid.
     """
     for partition in partitions_of(ddl.catalog, table):
-        await check_rows(ddl, partition, message, key_of=key_of)
+        await check_rows(ddl, partition, message, key_of=key_of, added=added)
     if table.partitioning is not None:
         return
     layout = {ColumnId(attnum): offset for attnum, offset in stored_positions(table).items()}
     within = ChangePlanner(ddl.catalog).within(table)
+    if added is not None and stays_in_bounds(ddl, table, within, ddl.existing_table(added.id)):
+        return
     if key_of is not None:
         within = tuple(member for member in within if member.name in key_of.partitions)
     levels = [(member, [compile_expression(value, layout) for value in member.key]) for member in within]
@@ -334,7 +340,7 @@ async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound,
     default = next((part for part in siblings if part.bound and part.bound.default), None)
     if default is not None and not bound.default:
         message = 'updated partition constraint for default partition "{}" would be violated by some row'
-        await check_rows(ddl, ddl.existing_table(default.id), message)
+        await check_rows(ddl, ddl.existing_table(default.id), message, added=partition)
 
 
 # ---- propagating changes to partitions -----------------------------------------------------------
