@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
 
 from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
-from shardforge.sql.ddl.tables import alter_table
+from shardforge.sql.ddl.tables import alter_table, partition_rewrites
 from tests.asynchronous import given_by
+from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed, assert_sound
 from tests.slow import slow_after
@@ -60,6 +62,39 @@ async def test_any_node_writes_a_table_anew_while_its_leaders_change(cluster: Cl
     assert await altering == "ok"
     assert await writer.rows("SELECT sum(n)::int, min(pg_typeof(n)::text) FROM t") == [(50, "bigint")]
     assert rounds == [0, 50]
+
+
+async def partitions_move_while_the_controller_fails(cluster: Cluster) -> None:
+    writer, owner = await cluster.session(2), await cluster.session(3)
+    await writer.run(
+        "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id)",
+        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (25)",
+        "CREATE TABLE high PARTITION OF t DEFAULT",
+        "INSERT INTO t SELECT generate_series(1, 50), 0",
+    )
+    await cluster.lead(0, 1)
+    await writer.run("BEGIN", "UPDATE t SET n = 1")
+    altering = owner.start("ALTER TABLE t SET (shard_key = 'id')")
+    await asyncio.sleep(2)
+    assert not altering.done()
+    await cluster.crash(1)
+    await until(lambda: cluster.controller)
+    await writer.run("COMMIT")
+    assert await altering == "ok"
+    assert await writer.value("SELECT sum(n)::int FROM t") == 50, "an update is lost"
+    catalog = cluster.direct(2).catalog
+    assert [catalog.table("public", name, ()).sharding.shard_key for name in ("low", "high")] == [(1,), (1,)]
+
+
+def test_partitions_move_while_the_controller_fails() -> None:
+    run_scene(partitions_move_while_the_controller_fails)
+
+
+@pytest.mark.mutant
+def test_partitions_that_skip_the_last_changes_are_noticed() -> None:
+    skipping = mutated(partition_rewrites.rewrite_partitions, "        await _catch_up_all(ddl, copies)\n", "")
+    with skipping, pytest.raises(AssertionError, match="an update is lost"):
+        run_scene(partitions_move_while_the_controller_fails)
 
 
 @pytest.mark.mutant

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -226,3 +227,42 @@ def test_the_settings_at_the_head_of_older_and_newer_dumps(server: ServerProcess
         connection.execute("SET default_with_oids = false; SET transaction_timeout = 0")
         with pytest.raises(psycopg.errors.FeatureNotSupported):
             connection.execute("SET default_with_oids = true")
+
+
+LAYOUTS = """
+CREATE SCHEMA app;
+CREATE TABLE app.older (org int);
+CREATE TABLE older (org int);
+SECURITY LABEL FOR shardforge ON SCHEMA app IS 'shard_key=org';
+SECURITY LABEL FOR shardforge ON SCHEMA public IS 'shard_key=org';
+CREATE TABLE app.newer (id int, org int);
+CREATE TABLE app.hashed (org int) WITH (sharding = 'hash');
+CREATE TABLE app.renamed (a int, b int, org int) WITH (shard_key = 'b, a');
+ALTER TABLE app.renamed RENAME a TO " it's, ""odd"" ";
+CREATE TABLE app.event (org int, day int, PRIMARY KEY (org, day)) PARTITION BY LIST (day);
+CREATE TABLE app.own PARTITION OF app.event FOR VALUES IN (1) WITH (sharding = 'range');
+CREATE TABLE app.rest PARTITION OF app.event DEFAULT PARTITION BY LIST (day);
+CREATE TABLE app.leaf (day int NOT NULL, org int NOT NULL);
+ALTER TABLE app.rest ATTACH PARTITION app.leaf DEFAULT;
+INSERT INTO app.event SELECT g, g % 3 FROM generate_series(1, 9) g;
+"""
+
+
+@pytest.mark.costly
+def test_a_dump_reproduces_every_layout(fresh: ServerProcess) -> None:
+    fresh.start()
+    # Colocated tables lie below this key, hashed ones in the shard above it, and ranged ones in the last shard.
+    for shard, key in (("1", "68"), ("2", "72")):
+        split = ["shard", "split", "--shard", shard, "--at", key, "--host", f"127.0.0.1:{fresh.port}"]
+        subprocess.run([sys.executable, "-m", "shardforge", *split], capture_output=True, timeout=60, check=True)
+    expected = dict.fromkeys(("app.newer", "app.renamed", "app.event", "app.rest", "app.leaf"), 1)
+    expected |= {"app.hashed": 2, "app.older": 3, "older": 3, "app.own": 3}
+    program("psql", fresh.port, "-X", "-v", "ON_ERROR_STOP=1", given=f"{LAYOUTS} CREATE DATABASE again")
+    text = dump_of(fresh.port, "shardforge")
+    assert text.count("SECURITY LABEL FOR shardforge") == 2
+    program("psql", fresh.port, "-X", "-v", "ON_ERROR_STOP=1", "again", given=text)
+    assert dump_of(fresh.port, "again") == text
+    for database in ("shardforge", "again"):
+        with psycopg.connect(fresh.dsn, dbname=database, autocommit=True) as connection:
+            shards = {name: connection.execute(f"SHOW SHARDS FROM TABLE {name}").fetchone()[0] for name in expected}
+        assert shards == expected, database

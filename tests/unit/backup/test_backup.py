@@ -46,6 +46,7 @@ CREATE TYPE feeling AS (m mood, at spot);
 CREATE TABLE diary (f feeling);
 INSERT INTO diary VALUES (('ok', (1, 'door')));
 COMMENT ON TABLE visit IS 'who came when';
+SECURITY LABEL FOR shardforge ON SCHEMA public IS 'shard_key=org';
 CREATE EXTENSION unaccent;
 CREATE TEXT SEARCH CONFIGURATION app.fr (COPY = french);
 ALTER TEXT SEARCH CONFIGURATION app.fr ALTER MAPPING FOR word WITH unaccent, french_stem;
@@ -82,6 +83,7 @@ async def archive(node: Node, tmp_path: Path) -> Archive:
 
 async def check(session: Session, people: int = 500) -> None:
     """Everything is there, and works."""
+    assert await run(session, "SELECT objname, label FROM pg_seclabels") == [("public", "shard_key=org")]
     assert await run(session, "SELECT f::text FROM diary") == [('(ok,"(1,door)")',)]
     assert await run(session, "SELECT DISTINCT score FROM place WHERE names @> '{b}'") == [(4,)]
     for values in ("12", "3", "4, '{5}'"):

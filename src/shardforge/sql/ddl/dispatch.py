@@ -33,7 +33,7 @@ from shardforge.sql.ddl.indexes.reindex import reindex
 from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target
 from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
-from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename, security_label
+from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename
 from shardforge.sql.ddl.operator_classes.statements import alter_family, create_class, create_family
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.privileges.grants import grant
@@ -47,6 +47,7 @@ from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
 from shardforge.sql.ddl.routines.operators import alter_operator, define
 from shardforge.sql.ddl.routines.triggers import create_trigger
 from shardforge.sql.ddl.schema_ddl import create_schema
+from shardforge.sql.ddl.security_labels import security_label
 from shardforge.sql.ddl.sequence_ddl import alter_sequence, create_sequence
 from shardforge.sql.ddl.session_defaults import alter_database_settings, alter_role_settings
 from shardforge.sql.ddl.tables import create_table as create_table_module

@@ -244,6 +244,7 @@ _OTHER_OBJECTS: Final = {
     "PublicationTable": "relation:RangeVar whereClause columns",
     "RenameStmt": f"renameType relationType relation:RangeVar object subname newname missing_ok {_BEHAVIOR}",
     "ReturnStmt": "returnval",
+    "SecLabelStmt": "objtype object provider label",
     "TriggerTransition": "name isNew isTable",
 }
 

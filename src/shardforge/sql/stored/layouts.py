@@ -15,6 +15,8 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 LAYOUT_OPTIONS: Final = frozenset({"shard_key", "sharding"})
+LABEL_PROVIDER: Final = "shardforge"
+"""The provider of the security label that holds a schema's default shard key."""
 _NAME: Final = re.compile(rf'[{BLANKS}]*"((?:[^"]|"")*)"[{BLANKS}]*,|([^,]*),')
 
 

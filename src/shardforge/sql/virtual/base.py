@@ -56,8 +56,6 @@ EMPTY: Final = frozenset(
         "pg_prepared_xacts",
         "pg_replication_origin",
         "pg_replication_origin_status",
-        "pg_seclabel",
-        "pg_seclabels",
         "pg_shmem_allocations",
         "pg_shseclabel",
         "pg_stat_io",

@@ -1,11 +1,14 @@
-"""pg_database, pg_namespace, pg_tablespace, pg_db_role_setting."""
+"""pg_database, pg_namespace, pg_seclabel, pg_seclabels, pg_tablespace, pg_db_role_setting."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardforge.sql.catalog.kinds import NAMESPACE
 from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
+from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.stored.layouts import LABEL_PROVIDER, shard_key_text
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of, wanted_schemas
 
@@ -45,6 +48,30 @@ def pg_namespace(ctx: VirtualContext) -> Iterator[Record]:
             "nspowner": schema.owner,
             "nspacl": list_text(ctx.snapshot, grants_of(schema) if schema.name in OPEN_SCHEMAS else schema.acl),
         }
+
+
+@rows_of("pg_seclabel")
+def pg_seclabel(ctx: VirtualContext) -> Iterator[Record]:
+    """The default shard keys of schemas, which are the only security labels."""
+    for schema in ctx.snapshot.schemas():
+        if schema.default_shard_key:
+            label = f"shard_key={shard_key_text(schema.default_shard_key)}"
+            yield {
+                "objoid": schema.id,
+                "classoid": NAMESPACE,
+                "objsubid": 0,
+                "provider": LABEL_PROVIDER,
+                "label": label,
+            }
+
+
+@rows_of("pg_seclabels")
+def pg_seclabels(ctx: VirtualContext) -> Iterator[Record]:
+    """The same labels, with the names of their objects."""
+    names = {schema.id: schema.name for schema in ctx.snapshot.schemas()}
+    for row in pg_seclabel(ctx):
+        oid = row["objoid"]
+        yield row | {"objtype": "schema", "objnamespace": oid, "objname": quote_identifier(names[oid])}
 
 
 @rows_of("pg_tablespace")

@@ -87,13 +87,6 @@ async def _locked(ddl: Ddl, found: Located) -> Located:
     return relocated(ddl, found.address)
 
 
-async def security_label(ddl: Ddl, node: Node) -> str:
-    """Reject SECURITY LABEL as PostgreSQL does when no label provider is loaded. Raises: 22023."""
-    if "provider" in node:
-        raise QueryError(f'security label provider "{node["provider"]}" is not loaded', "22023")
-    raise QueryError("no security label providers have been loaded", "22023")
-
-
 async def comment(ddl: Ddl, node: Node) -> str:
     """Execute COMMENT ON. An empty string removes the comment."""
     syntax, target, text = node["objtype"], node["object"], node.get("comment") or None
