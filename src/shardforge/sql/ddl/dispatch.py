@@ -35,7 +35,7 @@ from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
 from shardforge.sql.ddl.objects.commands import alter_owner, alter_schema, comment, rename
 from shardforge.sql.ddl.operator_classes.statements import alter_family, create_class, create_family
-from shardforge.sql.ddl.privileges import statement_rights
+from shardforge.sql.ddl.privileges import schema_rights, statement_rights
 from shardforge.sql.ddl.privileges.grants import grant
 from shardforge.sql.ddl.privileges.memberships import grant_role
 from shardforge.sql.ddl.privileges.owned import alter_default_privileges, drop_owned, reassign_owned
@@ -161,7 +161,10 @@ async def _run(ddl: Ddl, statement: Node) -> str:
     function = _STATEMENTS.get(name)
     if function is None:
         raise unsupported(_UNSUPPORTED_FORMS.get(name) or command_name(statement))
-    return await function(ddl, node)
+    tag = await function(ddl, node)
+    if ddl.ctx.access is not None:
+        schema_rights.check_partitions(ddl, ddl.ctx.access, name, node)
+    return tag
 
 
 async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:

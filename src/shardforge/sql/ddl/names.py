@@ -180,7 +180,7 @@ async def creation_schema(ddl: Ddl, node: Node) -> Schema:
     temporary = node.get("relpersistence") == "t"
     if temporary and name is not None and name != "pg_temp":
         raise QueryError("cannot create temporary relation in non-temporary schema", "42P16")
-    if name is None and _begins_with_temporary(ddl):
+    if name is None and begins_with_temporary(ddl):
         name = "pg_temp"
     if name == "pg_temp" and node.get("relpersistence") == "u":
         raise QueryError("only temporary relations may be created in temporary schemas", "42P16")
@@ -195,7 +195,7 @@ async def creation_schema(ddl: Ddl, node: Node) -> Schema:
     return schema_for_new(ddl, name, node["relname"])
 
 
-def _begins_with_temporary(ddl: Ddl) -> bool:
+def begins_with_temporary(ddl: Ddl) -> bool:
     """Whether search_path lists `pg_temp` before every existing schema."""
     listed = (name for name in ddl.search_path if not name.startswith(TEMPORARY_PREFIX))
     return next((name for name in listed if name == "pg_temp" or ddl.catalog.schema_by_name(name)), "") == "pg_temp"

@@ -116,3 +116,10 @@ async def test_rights_on_what_is_built_in_are_refused_by_name(session: Session) 
     assert (await failure(session, "REVOKE ALL ON FUNCTION pg_catalog.lower FROM PUBLIC")).sqlstate == "42725"
     for absent in ("pg_sleep(text)", "public.lower(text)"):
         assert (await failure(session, f"GRANT ALL ON FUNCTION {absent} TO PUBLIC")).sqlstate == "42883"
+
+
+async def test_renaming_a_key_claims_no_name_in_pg_catalog(session: Session) -> None:
+    await run_each(session, "CREATE ROLE squatter", "CREATE TABLE moved (k int CONSTRAINT one PRIMARY KEY)")
+    await run_each(session, "ALTER TABLE moved OWNER TO squatter", "ALTER TABLE moved SET SCHEMA pg_catalog")
+    await run(session, "SET ROLE squatter")
+    assert (await failure(session, "ALTER TABLE moved RENAME CONSTRAINT one TO orders")).sqlstate == "42501"

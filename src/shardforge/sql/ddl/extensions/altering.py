@@ -19,7 +19,6 @@ from shardforge.sql.ddl.extensions.guards import describe_member, locked_members
 from shardforge.sql.ddl.extensions.installing import altered_extension
 from shardforge.sql.ddl.objects.conflicts import check_available
 from shardforge.sql.ddl.objects.lookup import find_object, lock_holder, relocated, require_owner
-from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
 from shardforge.sql.extensions.members import Described, Member, oid_of
 from shardforge.sql.objects.addresses import address_of, locate
@@ -115,8 +114,6 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
 
 def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:
     name = extension.name
-    if ddl.ctx.access is not None and extension.from_files:
-        ownership.check_create_in_schema(ddl.ctx.access, ddl.catalog, schema.id)
     if schema.id in extension.members:
         message = f'cannot move extension "{name}" into schema "{schema.name}"'
         raise QueryError(f"{message} because the extension contains the schema", "55000")

@@ -270,7 +270,5 @@ async def change_fields(ddl: Ddl, found: Located, /, *others: Located, **fields:
     # The function that stores an operator may have another owner, so `Ddl.apply` cannot check the privileges.
     if "owner" in fields:
         ownership.check_new_owner(access, fields["owner"], found.part.schema_id)
-    if "schema_id" in fields:
-        ownership.check_create_in_schema(access, ddl.catalog, fields["schema_id"])
     with ddl.permitted():
         await ddl.put(*changed)

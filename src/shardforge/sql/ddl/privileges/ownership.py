@@ -124,9 +124,10 @@ def _check_changed(access: Access, old: Descriptor, new: Descriptor) -> None:
     if new.owner != old.owner:
         check_new_owner(access, new.owner, new.schema_id if isinstance(new, InSchema) else 0)
     if isinstance(new, InSchema) and isinstance(old, InSchema):
-        # All roles search pg_catalog first, so a new name there could capture their queries.
+        renamed = new.name != old.name and not isinstance(new, UserType)  # PostgreSQL exempts types
+        # All roles search pg_catalog first, so no statement is exempt there: a new name could capture their queries.
         claims_name = new.schema_id == PG_CATALOG and not _names(new) <= _names(old)
-        if claims_name or new.schema_id != old.schema_id:
+        if renamed or claims_name or new.schema_id != old.schema_id:
             check_create_in_schema(access, access.catalog, new.schema_id)
 
 

@@ -16,6 +16,7 @@ from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import CHECKPOINT
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find
+from shardforge.sql.ddl.privileges import schema_rights
 
 _OWNERS: Final = {
     "AlterPolicyStmt": "table",
@@ -49,6 +50,7 @@ def check(ddl: Ddl, access: Access, name: str, node: Node) -> None:
             _require_rights(ddl, access, item["RangeVar"], "D")
     elif name == "CheckPointStmt" and CHECKPOINT not in access.roles:
         raise QueryError("must be superuser or have privileges of pg_checkpoint to do CHECKPOINT", "42501")
+    schema_rights.check(ddl, access, name, node)
 
 
 def _require_owner(access: Access, found: object) -> None:

@@ -20,7 +20,6 @@ from shardforge.sql.catalog.routines import Known, inputs
 from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import lookup_name, shown, split_name, sql_words, strings
-from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.collations import create_collation
@@ -55,9 +54,6 @@ async def define(ddl: Ddl, node: Node) -> str:
         if schema_name is None
         else ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
     )
-    access = ddl.ctx.access
-    if access is not None:
-        ownership.check_create_in_schema(access, ddl.catalog, schema.id)
     given: dict[str, Any] = {}
     for item in node["definition"]:
         option = item["DefElem"]
@@ -78,7 +74,7 @@ async def define(ddl: Ddl, node: Node) -> str:
     left = _operand(ddl, given["leftarg"]["TypeName"]) if "leftarg" in given else 0
     right = _operand(ddl, given["rightarg"]["TypeName"])
     routine = _function(ddl, strings(function["TypeName"]["names"]), tuple(filter(None, (left, right))))
-    if access is not None:
+    if (access := ddl.ctx.access) is not None:
         access.require(routine, "X")
         require_usage(ddl, routine.result_domain or routine.result_type)
     if any(o.schema_id == schema.id and (o.left, o.right) == (left, right) for _, o in _named(ddl, name)):
