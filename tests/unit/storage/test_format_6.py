@@ -23,6 +23,7 @@ from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
 from shardforge.node import Node
 from shardforge.versions import NEWEST
+from tests.beside_writers import described
 from tests.golden.format_6.record import DIARY, KEY
 from tests.golden.releases import FORMAT_6, check_answers, go_back_to, statements_of, unpack, unpacked
 from tests.golden.scheduled import diary_query
@@ -127,3 +128,13 @@ async def test_the_schedule_and_the_standby_continue_and_the_standby_is_promoted
         await check_reads(standby)
         await Roles(standby.instance, open_source).promote()
         await check_writes(standby)
+
+
+async def test_partitions_that_ignored_their_parents_layout_are_repaired(tmp_path: Path) -> None:
+    async with running_node(unpacked(FORMAT_6, tmp_path)) as node:
+        session = session_of(node)
+        rows = await run(session, "TABLE post.route ORDER BY day, id")
+        assert (await described(session, "post.route_other")).sharding.kind == "range"
+        await run(session, "ALTER TABLE post.route SET (sharding = 'hash')")
+        assert (await described(session, "post.route_other")).sharding.kind == "hash"
+        assert await run(session, "TABLE post.route ORDER BY day, id") == rows

@@ -10,6 +10,7 @@ import asyncpg
 import pytest
 
 from shardforge.sql.catalog.replication import journal
+from shardforge.sql.ddl.tables import alter_table
 from shardforge.sql.replication import pgoutput
 from shardforge.storage import mvcc
 from tests.inprocess import MEMORY, running_node
@@ -214,3 +215,17 @@ async def test_random_transactions_can_be_applied_row_by_row(actions):
         assert {chr(change.kind) for change in changes} == {action[0].upper() for action in actions.split(", ")}
         copy = applied({str(n): str(n) for n in range(1, 6)}, changes)
         assert copy == dict(await made.client.fetch("SELECT id::text, v FROM t"))
+
+
+async def test_partitions_that_change_their_layout_send_each_change_once(monkeypatch):
+    monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 0)
+    async with source(PARTED) as made:
+        for sql in (
+            "INSERT INTO t VALUES (1, 'a'), (11, 'b')",
+            "ALTER TABLE t SET (shard_key = 'id')",
+            "ALTER TABLE t DETACH PARTITION low; CREATE TABLE brought (LIKE t); INSERT INTO brought VALUES (2, 'c')",
+            "ALTER TABLE t ATTACH PARTITION brought FOR VALUES FROM (0) TO (10)",
+            "UPDATE t SET v = 'd'",
+        ):
+            await made.run(sql)
+        assert [sorted(one.split(", ")) for one in await made.told()] == [["I 1 a", "I 11 b"], ["U 11 d", "U 2 d"]]
