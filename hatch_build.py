@@ -35,7 +35,7 @@ WHY_PLAIN: Final = "why_plain.txt"
 COMPILED: Final = {
     "": "ids",
     "adapters": "blocking clock",
-    "encoding": "accounts colocated_keys integer_keys json_texts keys term_keys",
+    "encoding": "accounts colocated_indexes colocated_keys integer_keys json_texts keys term_keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
     "server": "begun formats row_cells sessions statement_log",
@@ -92,7 +92,7 @@ COMPILED: Final = {
     "sql.types.json": "jsonb stored_text tree_text",
     "storage": (
         "batches change_notes gaps garbage_walk hot_rows mvcc neighbours newest_cache recent_versions tally "
-        "version_scan"
+        "vacancies vacancy_search version_scan"
     ),
     "storage.rocksdb": "engine memory mirror native_batch reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",

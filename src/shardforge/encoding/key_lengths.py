@@ -17,12 +17,12 @@ _HEADER_BYTES: Final = {b"r": 9, b"h": 11}
 """The length of a key's header, through the index number."""
 _SHORTEST: Final = {**_HEADER_BYTES, b"g": 12}
 """A colocated key has at least a hash, a marker, and the numbers of its table and index."""
-_WIDTHS: Final = {
+WIDTHS: Final = {
     "bool": 1,
     **dict.fromkeys(("int2", "int4", "int8", "oid", "float4", "float8", "enum", "date", "time", "timestamp"), 8),
     "uuid": 16,
 }
-_TERMINATED: Final = frozenset(("text", "bpchar", "citext", "bytea"))
+TERMINATED: Final = frozenset(("text", "bpchar", "citext", "bytea"))
 _VALUE: Final = b"\x02"
 
 
@@ -55,16 +55,16 @@ def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> 
         kind, has_value, at = kind_of(oid), start[at : at + 1] == _VALUE, at + 1
         if not has_value:
             continue
-        if kind in _WIDTHS:
-            at += _WIDTHS[kind]
-        elif kind in _TERMINATED:
-            at = _past_terminator(start, at, b"\xff" if descending else b"\x00")
+        if kind in WIDTHS:
+            at += WIDTHS[kind]
+        elif kind in TERMINATED:
+            at = past_terminator(start, at, b"\xff" if descending else b"\x00")
         else:
             return Length(at)
     return Length(at, is_exact=layout.is_complete and at <= len(start))
 
 
-def _past_terminator(start: bytes, at: int, zero: bytes) -> int:
+def past_terminator(start: bytes, at: int, zero: bytes) -> int:
     """Return the offset just past an encoded string, or a lower bound on it if `start` ends inside the string.
 
     A string ends with two zero bytes, and an embedded zero is followed by a nonzero byte. In a descending column the

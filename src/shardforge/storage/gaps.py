@@ -13,11 +13,12 @@ PURE.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from shardforge import limits
 from shardforge.storage.hot_rows import HotRows
+from shardforge.storage.vacancies import Vacancies
 
 GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
 """At this many gaps, adjacent ones are merged, and the least recently used are evicted down to half this number."""
@@ -53,6 +54,8 @@ class Gaps:
         """Whether a thread is writing to the engine. No gap is recorded meanwhile."""
         self.hot_rows = HotRows()
         """The shard's cache of rows with many versions. It is kept here because scans use both caches."""
+        self.vacancies = Vacancies()
+        """Where colocated indexes have no rows. It is kept here because the same writes invalidate it."""
 
     def after(self, start: bytes, timestamp: int) -> bytes:
         """Return the key at which a forward scan at `timestamp` can start, after skipping any gaps at `start`."""
@@ -108,8 +111,9 @@ class Gaps:
             self._gaps = [self._gaps[index] for index in sorted([index for _, index in by_use[-GAPS_MAX // 2 :]])]
             self._starts = [gap.start for gap in self._gaps]
 
-    def wrote(self, writes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def wrote(self, writes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Split the gaps around keys that have new rows. A value of None is a tombstone, which splits nothing."""
+        self.vacancies.wrote(writes)
         if not self._gaps:
             return
         for key, value in writes:
@@ -122,5 +126,6 @@ class Gaps:
                 self._replace(at, at + 1, left)
 
     def clear(self) -> None:
-        """Drop all gaps, because the engine was replaced or has received another shard's keys."""
+        """Drop all gaps and vacancies, because the engine was replaced or has received keys in bulk."""
         self._gaps, self._starts = [], []
+        self.vacancies = Vacancies()

@@ -6,7 +6,8 @@ Transactions scan this way. Stepping over every version would be slow, so the sc
 - It skips *gaps*, the runs of deleted rows that earlier scans have recorded in the shard's `Gaps`, and records new
   gaps.
 - In reverse, it seeks directly to rows that are known to have many versions (`HotRows`).
-- If several tables' rows are interleaved in the span, it seeks past the rows of the other tables.
+- If several tables' rows are interleaved in the span, it seeks past the rows of the other tables. Going forwards, it
+  also skips the tenants in which its own table has no rows (`vacancies`).
 
 Each read starts with a seek, so many scans can share one iterator. An iterator may *give up* (stop early) after
 skipping many of the engine's own tombstones. The scan is then `stuck`, and its caller must continue with a *thorough*
@@ -19,12 +20,14 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from shardforge import limits
+from shardforge.encoding.colocated_indexes import ColocatedIndex
 from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair, Walk, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.hot_rows import HotRows
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
+from shardforge.storage.vacancy_search import VacancySearch
 
 STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
 """After this many consecutive useless pairs, a seek is faster than further steps."""
@@ -45,15 +48,29 @@ is wanted.
 """
 
 
+class Interleaved:
+    """Describes the keys that a scan wants, in a span in which several tables are interleaved."""
+
+    def __init__(self, onward: Onward, index: ColocatedIndex | None) -> None:
+        self.onward = onward
+        self.index = index
+        """The index that has exactly these keys. If None, the scan visits every tenant."""
+
+
 class VersionScan:
     """A scan at one timestamp. `start` and `end` bound the part that it has not read yet."""
 
-    def __init__(self, timestamp: int, reverse: bool, skip_to: Onward | None = None) -> None:
-        """With `skip_to`, the scan skips the keys that are not wanted."""
-        self._skip_to = skip_to
+    def __init__(self, timestamp: int, reverse: bool, interleaved: Interleaved | None = None) -> None:
+        """With `interleaved`, the scan skips the keys that are not wanted."""
+        self._skip_to: Onward | None = None
+        self._search: VacancySearch | None = None
+        if interleaved is not None:
+            self._skip_to = interleaved.onward
+            if interleaved.index is not None and not reverse:
+                self._search = VacancySearch(interleaved.index, timestamp)
         self._probe = PROBE_ROWS
         self.left_out = 0
-        """The number of unwanted rows read since the caller last reset this to zero."""
+        """The number of unwanted rows read or sought since the caller last reset this to zero."""
         self._timestamp = timestamp
         self._seen = mvcc.newest_suffix(timestamp)
         self._reverse = reverse
@@ -93,12 +110,20 @@ class VersionScan:
 
     def _read_wanted(self, walk: Walk, gaps: Gaps, count: int, skip_to: Onward) -> list[Pair]:
         found: list[Pair] = []
+        search, missed_from = self._search, self.start
         while True:
+            if search is not None:
+                if not self._skip_vacancies(search, walk, gaps, missed_from):
+                    return found
+                if search.seeks or not search.misses:
+                    missed_from = self.start
             rows = self._read(walk, gaps, min(self._probe, count - len(found)))
             bounds = [skip_to(row[0], self._reverse) for row in rows]
             wanted = [rows[index] for index in range(len(rows)) if bounds[index] is None]
             found += wanted
             self.left_out += len(rows) - len(wanted)
+            if search is not None:
+                search.misses = 0 if wanted else search.misses + 1
             bound = bounds[-1] if bounds else None
             if bound is not None and self._reverse:
                 self.end = max(min(self.end, bound), self.start)
@@ -109,6 +134,18 @@ class VersionScan:
             self._probe = PROBE_ROWS if is_long_run else min(2 * self._probe, LOOKED_MAX)
             if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
                 return found
+
+    def _skip_vacancies(self, search: VacancySearch, walk: Walk, gaps: Gaps, missed_from: bytes) -> bool:
+        """Move `start` past the hashes without wanted rows. Return whether the current read can continue."""
+        start = search.skip(walk, gaps, self.start, self.end, missed_from, max(1, LOOKED_MAX - self.looked))
+        self.looked += search.seeks
+        has_moved = start != self.start
+        if has_moved:
+            self.start, self._probe = start, PROBE_ROWS
+            self.left_out += search.seeks
+        if search.seeks:
+            self.stuck = search.gave_up
+        return start < self.end and not search.gave_up and not (has_moved and self.is_due)
 
     def _read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
         found: list[Pair] = []

@@ -91,8 +91,8 @@ class Reader(ABC):
     def scan_index(self, keys: IndexKeys, start: bytes = b"") -> AsyncGenerator[Chunk]:
         """Iterate over an index's entries in chunks, from `start` on. The primary index holds the rows.
 
-        Tables with a shard key are interleaved by tenant. The scan seeks from tenant to tenant, so it reads very few
-        rows of other tables.
+        Tables with a shard key are interleaved by tenant. The scan skips other tables' rows, and the tenants in which
+        the index has no entries (`storage.vacancies`).
         """
         spans = [(max(start, low), high) for low, high in keys.whole() if start < high]
         scan, owns = self.open_scan(spans, reverse=False, remote_filter=filter_of_owner(keys)), keys.owner()

@@ -7,25 +7,29 @@ unresolved intents are returned unfiltered. The caller must therefore still eval
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from shardforge.encoding.colocated_indexes import colocated_index
 from shardforge.ids import Bounds
-from shardforge.storage.version_scan import Onward
+from shardforge.storage.version_scan import Interleaved, Onward
 
 
 class RemoteFilter:
     """A scan's filter, encoded by `make` when a remote shard is first read. Empty bytes match all rows."""
 
-    __slots__ = ("_data", "_make", "on_filtered", "onward")
+    __slots__ = ("_data", "_make", "interleaved", "on_filtered")
 
     def __init__(
-        self, make: Callable[[], bytes], onward: Onward | None = None, on_filtered: Callable[[int], None] | None = None
+        self,
+        make: Callable[[], bytes],
+        interleaved: Interleaved | None = None,
+        on_filtered: Callable[[int], None] | None = None,
     ) -> None:
         self.on_filtered = on_filtered
         """Called with the number of rows that a shard filtered out, when the scan consumes its response."""
-        self.onward = onward
-        """The function with which a replica on this machine seeks past other tables' keys.
+        self.interleaved = interleaved
+        """What a replica on this machine needs in order to seek past other tables' keys.
 
         It is set for tables with a shard key, whose rows are interleaved with those of other tables.
         """
@@ -49,6 +53,8 @@ class IndexKeys(Protocol):
 
     def onward(self) -> Onward | None: ...
 
+    def place(self) -> tuple[int, int, Sequence[int]] | None: ...
+
     def owner_filter(self) -> bytes: ...
 
 
@@ -57,5 +63,7 @@ def filter_of_owner(keys: IndexKeys) -> RemoteFilter | None:
 
     Return None if no other table is interleaved with the index.
     """
-    onward = keys.onward()
-    return None if onward is None else RemoteFilter(keys.owner_filter, onward)
+    onward, place = keys.onward(), keys.place()
+    if onward is None or place is None:
+        return None
+    return RemoteFilter(keys.owner_filter, Interleaved(onward, colocated_index(*place)))

@@ -101,8 +101,8 @@ class SpanScan(Scan):
         if versions is None:
             self._timestamp = self._view.snapshot or await self._view.read_timestamp()
             self._coordinator.snapshots.pin(self._timestamp)
-            skip_to = None if self._remote_filter is None else self._remote_filter.onward
-            versions = self._versions = VersionScan(self._timestamp, self.reverse, skip_to)
+            interleaved = None if self._remote_filter is None else self._remote_filter.interleaved
+            versions = self._versions = VersionScan(self._timestamp, self.reverse, interleaved)
         found: Chunk = []
         self.numbers = []
         waited: Shard | None = None
@@ -307,7 +307,9 @@ class SpanScan(Scan):
         # Each round trip is expensive compared with a row, so `_ask` grows the page size faster than `goal` grows.
         size = min(max(goal, self._page_size), CHUNK_MAX)
         remote_filter = self._remote_filter
-        data = remote_filter.data if remote_filter is not None and (remote or remote_filter.onward is not None) else b""
+        data = b""
+        if remote_filter is not None and (remote or remote_filter.interleaved is not None):
+            data = remote_filter.data
         return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data, self._view.passes_gap is not None)
 
     def _prefetch(self, shard: Shard, goal: int) -> list[int]:

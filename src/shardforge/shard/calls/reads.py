@@ -9,7 +9,7 @@ from shardforge.shard.calls.messages import Answer, Call, TxnCall
 from shardforge.storage.engine import Pair
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap
-from shardforge.storage.version_scan import Onward
+from shardforge.storage.version_scan import Interleaved
 
 
 class ReadKeys(Call["Found"], frozen=True, tag=1):
@@ -50,11 +50,11 @@ class Scanned(Answer, frozen=True, tag=104):
 
 
 class Sieve:
-    """A row filter that also provides `onward`, which lets a scan seek past the keys of other tables."""
+    """A row filter that also provides `interleaved`, which lets a scan seek past the keys of other tables."""
 
-    def __init__(self, passes: Callable[[bytes, bytes], bool], onward: Onward) -> None:
+    def __init__(self, passes: Callable[[bytes, bytes], bool], interleaved: Interleaved) -> None:
         self._passes = passes
-        self.onward = onward
+        self.interleaved = interleaved
 
     def __call__(self, key: bytes, value: bytes) -> bool:
         """Return whether the row should be sent."""

@@ -260,8 +260,8 @@ class _Page:
         self._passes = _filter_of(leader.sql.remote_filters, call.remote_filter)
         if self._passes is not None:
             leader.counters.remote_filter_pages += 1
-        onward = self._passes.onward if isinstance(self._passes, Sieve) else None
-        self._versions = VersionScan(call.timestamp, call.reverse, onward)
+        interleaved = self._passes.interleaved if isinstance(self._passes, Sieve) else None
+        self._versions = VersionScan(call.timestamp, call.reverse, interleaved)
         self._walk: Walk | None = None
         self._rows_left: int = call.rows_max
         self._scan_rows_left = SIFTED_ROWS_MAX

@@ -427,6 +427,7 @@ class StateMachine:
         """Swap the contents of the engine with those of `other`, transparently to readers."""
         self._detach_observers()
         self.engine.exchange(other)
+        self.gaps.clear()  # they were derived from files that may be corrupt
         self.notes = ChangeNotes(self.engine)
 
     def forget_engine(self) -> None:

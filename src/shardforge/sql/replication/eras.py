@@ -45,6 +45,10 @@ class Spans:
         """Return the function that lets a scan of a single table seek past the keys of other tables."""
         return None if self._only is None else self._only.onward()
 
+    def place(self) -> tuple[int, int, Sequence[int]] | None:
+        """Return the numbers and shard key types of a single colocated table."""
+        return None if self._only is None else self._only.place()
+
     def owner_filter(self) -> bytes:
         """Return the filter with which a scan on another node skips the keys of other tables."""
         return b"" if self._only is None else self._only.owner_filter()

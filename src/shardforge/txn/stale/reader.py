@@ -20,7 +20,7 @@ from shardforge.shard.replica.reader import LargeRowError, ShardReader, too_old
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
-from shardforge.storage.version_scan import Onward, VersionScan
+from shardforge.storage.version_scan import Interleaved, VersionScan
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.rows import Isolation
 from shardforge.txn.scan import UNLIMITED, Chunk, Scan
@@ -94,7 +94,7 @@ class StaleTransaction(Transaction):
     def open_scan(
         self, spans: list[Bounds], most: int = UNLIMITED, *, reverse: bool, remote_filter: RemoteFilter | None = None
     ) -> Scan:
-        return _ReplicaScan(self, spans, most, reverse, None if remote_filter is None else remote_filter.onward)
+        return _ReplicaScan(self, spans, most, reverse, None if remote_filter is None else remote_filter.interleaved)
 
     def replica_of(self, start: bytes, end: bytes, timestamp: Timestamp) -> ShardReader | None:
         shard, _, high = self.replicas.router.part(start, end)
@@ -103,10 +103,10 @@ class StaleTransaction(Transaction):
 
 class _ReplicaScan(Scan):
     def __init__(
-        self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool, onward: Onward | None
+        self, reader: StaleTransaction, spans: list[Bounds], most: int, reverse: bool, interleaved: Interleaved | None
     ) -> None:
         super().__init__(spans, most, reverse)
-        self._skip_to = onward
+        self._interleaved = interleaved
         self._reader = reader
         self._timestamp = Timestamp(0)
         self._number, self._start, self._end, self._rows_left = -1, b"", b"", 0
@@ -114,7 +114,7 @@ class _ReplicaScan(Scan):
 
     async def next(self, goal: int) -> Chunk | None:
         self._timestamp = self._timestamp or await self._reader.read_timestamp()
-        versions = VersionScan(self._timestamp, self.reverse, self._skip_to)
+        versions = VersionScan(self._timestamp, self.reverse, self._interleaved)
         found: Chunk = []
         self.numbers = []
         while len(found) < goal and not (found and versions.is_due):

@@ -16,7 +16,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.txn.chunks import chunks_of
 from shardforge.txn.remote_filter import filter_of_owner
-from tests.inprocess import run, session_of
+from tests.inprocess import run, run_each, session_of
 from tests.unit.sql.test_linear_statements import calls
 
 COLUMNS = "(tenant int, id int, n int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'tenant')"
@@ -66,6 +66,27 @@ async def test_a_small_table_costs_the_same_beside_few_and_many_rows(node) -> No
     kept = [key for span in stretches_of(engine, space, b"vg", b"vh") for key, _ in engine.scan(*span)]
     assert [key for key in kept if owns(key[1:])] == [key for key in stored if owns(key[1:])] != []
     assert len(kept) < len(stored) / 10
+
+
+@pytest.mark.costly
+@pytest.mark.interpreted
+async def test_small_and_new_tables_cost_the_same_beside_few_and_many_tenants(node) -> None:
+    async def work(table: str) -> None:
+        assert await run(session, "SELECT * FROM outbox LIMIT 1") == []
+        assert await run(session, "SELECT count(*), sum(id + n) FROM small") == [(6, 42)]
+        assert await run(session, "UPDATE small SET n = 0 WHERE n < 0 RETURNING id") == []
+        await run(session, f"CREATE TABLE {table} {COLUMNS}")
+        await run(session, f"CREATE INDEX ON {table} (tenant, n)")
+        await run(session, f"ALTER TABLE {table} ADD FOREIGN KEY (tenant, n) REFERENCES task, ADD CHECK (n > 0)")
+
+    session, costs = session_of(node), []
+    await run_each(session, f"CREATE TABLE task {COLUMNS}", f"CREATE TABLE outbox {COLUMNS}")
+    await fill(session, "small", 6)
+    for first, last in (1, 300), (301, 1500):
+        await run(session, f"INSERT INTO task SELECT generate_series({first}, {last}), 1, 1")
+        await work(f"first{last}")
+        costs.append(await calls(work(f"second{last}"), ("shardforge.storage.version", "shardforge.storage.vacanc")))
+    assert costs[1] <= 1.5 * costs[0], costs
 
 
 @pytest.mark.parametrize("own", [(oids.INT4,), (oids.TEXT,), (oids.UUID,), (oids.INT4, oids.TEXT)])

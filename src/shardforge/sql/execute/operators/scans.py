@@ -86,7 +86,7 @@ class TableScanOperator(Operator):
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
             return None  # with a filter, each span would be read until it has a match, however far that is
         sieve = self.access.sieve
-        skip_ahead = None if sieve is None else sieve.onward
+        skip_ahead = None if sieve is None else sieve.interleaved
         return RemoteFilter(lambda: maker.make(run), skip_ahead, lambda rows: self._count_filtered(rows, run))
 
     def _count_filtered(self, rows: int, run: Run) -> None:

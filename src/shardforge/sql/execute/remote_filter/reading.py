@@ -13,6 +13,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, Final
 
+from shardforge.encoding.colocated_indexes import colocated_index
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler import fast_paths
 from shardforge.shard.calls.reads import Sieve
@@ -26,6 +27,7 @@ from shardforge.sql.execute.remote_filter.terms import DEPTH_MAX, WEIGHT_MAX, Re
 from shardforge.sql.pgdata import proc_by_oid
 from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
+from shardforge.storage.version_scan import Interleaved
 
 FILTER_CACHE_SIZE: Final = 64
 """The size of the cache of compiled filters. A scan sends the same filter with its request for each page."""
@@ -42,7 +44,10 @@ def read_remote_filter(data: bytes) -> Passes:
     remote_filter = terms.decode(data)
     try:
         passes, owner = _passes(remote_filter), remote_filter.owner
-        return passes if owner is None else Sieve(passes, onward_function(owner.number, owner.index, owner.shard_oids))
+        if owner is None:
+            return passes
+        place = owner.number, owner.index, owner.shard_oids
+        return Sieve(passes, Interleaved(onward_function(*place), colocated_index(*place)))
     except DatabaseError as error:
         raise NetworkError(f"a remote filter cannot be used: {error}") from error
     except Exception as error:  # any other defect, most likely mismatched types
