@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated
 
 import msgspec
@@ -18,33 +19,63 @@ app = typer.Typer(
 )
 
 ShardOption = Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")]
+DatabaseOption = Annotated[str, typer.Option(help="The database that contains the table.")]
 
 SPLIT_SECONDS = 840.0
 """Slightly longer than the controller's timeout for a split."""
+TABLE_KEYS = b"g", b"s"
+"""The span that holds the keys of all tables (`encoding.keys`)."""
 
 
 @app.command()
 @with_remote
 def split(
     remote: Remote,
-    shard: ShardOption,
+    shard: Annotated[int | None, typer.Option(help="The shard's id, as listed by `cluster shards`.")] = None,
     at: Annotated[
         str,
         typer.Option(
             help="The first key of the new shard, or a prefix of it, in hex. By default, a balanced split point."
         ),
     ] = "",
+    table: Annotated[str, typer.Option(help="A table with a shard key.")] = "",
+    value: Annotated[list[str] | None, typer.Option(help="Split before this tenant, given column by column.")] = None,
+    database: DatabaseOption = "shardforge",
 ) -> None:
     """Split a shard in two, online.
 
     A manual split is never merged automatically. Use `shard merge` to undo it.
     """
+    if table and value and shard is None and not at:
+        body = msgspec.msgpack.encode((database, *_schema_and_name(table), value))
+        shard, child = msgspec.msgpack.decode(remote.ask("shard.split_at_tenant", body, SPLIT_SECONDS))
+    elif shard is not None and not table and not value:
+        body = msgspec.msgpack.encode((shard, _boundary(at)))
+        child = msgspec.msgpack.decode(remote.ask("shard.split", body, SPLIT_SECONDS))
+    else:
+        raise typer.BadParameter(f"give either --shard, with or without --at, or --table and --value. {_by_value(at)}")
+    typer.echo(f"shard {shard} is split: the upper part is shard {child}")
+
+
+def _boundary(at: str) -> bytes:
+    """Parse `--at`. A key outside all tables would leave one part empty forever, and is usually a tenant's value."""
     try:
         key = bytes.fromhex(at)
     except ValueError:
-        raise typer.BadParameter(f"not a key in hex: {at}") from None
-    answer = remote.ask("shard.split", msgspec.msgpack.encode((shard, key)), SPLIT_SECONDS)
-    typer.echo(f"shard {shard} is split: the upper part is shard {msgspec.msgpack.decode(answer)}")
+        raise typer.BadParameter(f"not a key in hex: {at}. {_by_value(at)}") from None
+    if key and not TABLE_KEYS[0] <= key < TABLE_KEYS[1]:
+        raise typer.BadParameter(f"--at takes a key in hex, and {at} lies outside all tables. {_by_value(at)}")
+    return key
+
+
+def _by_value(text: str) -> str:
+    value = shlex.quote(text) if text else "VALUE"
+    return f"To split before a tenant, run: shardforge shard split --table TABLE --value {value}"
+
+
+def _schema_and_name(table: str) -> tuple[str, str]:
+    schema, _, name = table.rpartition(".")
+    return schema or "public", name
 
 
 @app.command()
@@ -67,11 +98,10 @@ def move(
 def scatter(
     remote: Remote,
     table: Annotated[str, typer.Option(help="Spread only the shards of this table, given as [SCHEMA.]NAME.")] = "",
-    database: Annotated[str, typer.Option(help="The database that contains the table.")] = "shardforge",
+    database: DatabaseOption = "shardforge",
 ) -> None:
     """Spread replicas and leaders evenly over the nodes now."""
-    schema, _, name = table.rpartition(".")
-    body = msgspec.msgpack.encode((database, schema or "public", name))
+    body = msgspec.msgpack.encode((database, *_schema_and_name(table)))
     answer = remote.ask("shard.scatter", body)
     moves, transfers = msgspec.msgpack.decode(answer)
     typer.echo(f"moving {moves} replicas and transferring {transfers} leaderships; see `cluster events`")

@@ -20,7 +20,18 @@ from shardforge.config.values import is_loopback
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node import standby
-from shardforge.node.admin import ACCEPT_LOSS, DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
+from shardforge.node.admin import (
+    ACCEPT_LOSS,
+    DECOMMISSION,
+    LEAVE,
+    LOCKS,
+    MERGE,
+    MOVE,
+    SCATTER,
+    SPLIT,
+    SPLIT_AT_TENANT,
+    Operations,
+)
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
@@ -65,7 +76,7 @@ It is below the commands' own timeout.
 """
 OPERATOR_METHODS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
-    *(SPLIT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
+    *(SPLIT, SPLIT_AT_TENANT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
     *standby.METHODS,
 )
