@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,13 +12,16 @@ from typing import Any
 
 import pytest
 
+from shardforge.cli import cluster_tables
 from shardforge.cluster import size_limit, usage, work
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.errors import ConsensusError
+from shardforge.node.admin import SCATTER
 from shardforge.node.controller import splits
 from shardforge.node.membership.join import JoinRequest
+from shardforge.node.reports import STATUS
 from shardforge.node.shard_leaders import COPY, CUT, HAND_OVER, ORDER, SEAL
 from shardforge.rpc.calls import Method
 from shardforge.sim.cluster import SimNode
@@ -237,3 +241,24 @@ async def test_a_former_controller_admits_nobody(cluster: Cluster) -> None:
     await cluster.lead(0, 2)
     with pytest.raises(ConsensusError, match="not the controller"):
         await cluster[1].begin(former.admit(JoinRequest("token", "somewhere:1", former.members[0].version)))
+
+
+def test_the_status_says_why_a_new_node_is_empty_until_its_command_has_helped() -> None:
+    async def status(cluster: Cluster) -> dict[str, Any]:
+        return json.loads(await cluster[2].ask(STATUS, b""))
+
+    async def scene(cluster: Cluster) -> None:
+        await filled(cluster, 1)
+        await asyncio.sleep(1)
+        found = await status(cluster)
+        assert found["health"] == "healthy"
+        [note] = found["placement_notes"]
+        assert (note["nodes"], note["reason"]) == ([4], "too_few_shards")
+        assert note["message"] in [str(cell) for cell in cluster_tables.summary(found).columns[1].cells]
+        await cluster.split(1)
+        assert [note["reason"] for note in (await status(cluster))["placement_notes"]] == ["resting"]
+        await cluster[1].ask(SCATTER, ("", "", ""))
+        await until(lambda: not cluster[1].controller.history.moving())
+        assert (await status(cluster))["placement_notes"] == []
+
+    run_scene(scene, nodes=4, shards=1, settings=DEFAULTS)

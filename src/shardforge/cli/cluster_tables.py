@@ -43,6 +43,8 @@ def summary(found: dict[str, Any]) -> Table:
         table.add_row(*row)
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
+    for note in found.get("placement_notes", ()):
+        table.add_row("placement", Text(note["message"]))
     for name, text in _backups(found.get("backups")):
         table.add_row(name, Text(text))
     for link in found.get("cut_links", ()):

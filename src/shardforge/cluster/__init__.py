@@ -11,6 +11,7 @@ decisions.
     rebalance, leaders   which replica moves and leader transfers balance the nodes
     manual_moves         the moves that an operator requests
     plan                 combines the above for all shards into the actions of one round
+    empty_nodes          why a node gets no data
     goal                 the next safe membership change of one shard
     size_limit           the size above which a shard is split
     splitpoint, merging  where to split a shard, and which adjacent shards to merge

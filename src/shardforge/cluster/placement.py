@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from copy import copy
 from typing import NamedTuple
 
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
@@ -172,6 +173,12 @@ class View:
             chosen.append(min(self._first_processes - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
         crowds = [self.crowd(node, chosen) for node in chosen]
         return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
+
+    def without_domains(self) -> View:
+        """Return the view that placement would have if no two nodes shared a failure domain."""
+        other = copy(self)
+        other.places, other._depth, other.best = _FailureDomains(()), 0, dict.fromkeys(self.best, ())
+        return other
 
     def voters_wanted(self, shard: ShardState) -> int:
         """The target number of voters. The meta shard grows to five only while five machines respond."""

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
+from shardforge.cluster.empty_nodes import Note
 from shardforge.cluster.events import Event
 from shardforge.cluster.health import DAMAGED, QUARANTINED
 from shardforge.cluster.links import Link, describe_faults
@@ -104,6 +105,7 @@ def document(
     version: ClusterVersion = NEWEST,
     links: Mapping[Link, bool] | None = None,
     backups: Mapping[str, Any] | None = None,
+    notes: Iterable[Note] = (),
 ) -> dict[str, Any]:
     """Build the status document. `links` maps each troubled link to whether it is cut now, or only was recently."""
     links = links or {}
@@ -126,6 +128,7 @@ def document(
         "cut_links": [{**link._asdict(), "state": "cut" if cut else "probation"} for link, cut in links.items()],
         "events": [{"at_us": event.at_us, "node": event.node, "event": event.text} for event in events],
         "backups": backups,
+        "placement_notes": [note._asdict() for note in notes],
     }
     health, summary = _health_summary(found, staying, describe_faults(links))
     return found | {"health": health, "summary": summary}

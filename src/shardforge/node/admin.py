@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
 from shardforge import __version__
+from shardforge.cluster.empty_nodes import Circumstances, Note, placement_notes
 from shardforge.cluster.health import QUARANTINED, Problems
 from shardforge.cluster.members import Member, machine_count, present
 from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, for_anybody
@@ -123,7 +124,23 @@ class Operations:
             return self._local_status(controller_node)
         nodes = [member.id for member in present(controller.members)]
         problems, jobs = await asyncio.gather(controller.poll_now(), asyncio.gather(*map(self._jobs_of, nodes)))
-        return self._local_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
+        notes = self._placement_notes(controller)
+        return self._local_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)), notes)
+
+    def _placement_notes(self, controller: ClusterController) -> list[Note]:
+        """Explain why nodes hold no data. An unreported shard may be on any of them, so then nothing is claimed."""
+        shards = [overview.state for overview in controller.shards()]
+        if not controller.map.whole or len(shards) < len(controller.map.shards):
+            return []
+        circumstances = Circumstances(
+            controller.history,
+            controller.settings,
+            controller.now(),
+            controller.splitting.size_limit(),
+            splits_for_load=bool(controller.config.sharding.max_shard_load),
+            has_cut_links=bool(self._peering.link_watch.links.faults()),
+        )
+        return placement_notes(controller.view(), shards, circumstances)
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
         """Fetch the status of a node's background jobs, or None on failure.
@@ -293,6 +310,7 @@ class Operations:
         controller_node: NodeId | None,
         problems: Problems | None = None,
         jobs: dict[NodeId, list[JobStatus] | None] | None = None,
+        notes: Sequence[Note] = (),
     ) -> dict[str, Any]:
         """Build the status from this node's knowledge, with freshly collected replica `problems` and node `jobs`."""
         controller = self._lifecycle.controller
@@ -323,6 +341,7 @@ class Operations:
             self._peering.gate.version,
             watch.links.faults(),
             backups=self._lifecycle.backup_status(),
+            notes=notes,
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:

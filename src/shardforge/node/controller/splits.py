@@ -99,7 +99,7 @@ class ShardSplitter:
         """Split the shards that are too large or too busy."""
         now = self._controller.now()
         self._retry_at = {shard: until for shard, until in self._retry_at.items() if until > now}
-        while large := self._first_too_large(limit := self._size_limit()):
+        while large := self._first_too_large(limit := self.size_limit()):
             await self._try(large.state.id, self._split_for_size(large.state, limit))
         shards = [overview.state for overview in self._controller.shards()]
         for busy in self._too_busy(shards):
@@ -113,7 +113,7 @@ class ShardSplitter:
             self._retry_at[shard] = self._controller.now() + AGAIN_SECONDS
             log.info("shard %d is not split now: %s", shard, error)
 
-    def _size_limit(self) -> int:
+    def size_limit(self) -> int:
         """The size in bytes above which a shard is split."""
         controller = self._controller
         shards = [overview.state for overview in controller.shards()]
@@ -129,7 +129,7 @@ class ShardSplitter:
 
         The minimum ignores `sharding.max_shard_size`, so raising that setting takes effect immediately.
         """
-        return min(self._size_limit(), self._lowest_limit)
+        return min(self.size_limit(), self._lowest_limit)
 
     def _first_too_large(self, limit: int) -> ShardOverview | None:
         return next((overview for overview in self._controller.shards() if self._too_large(overview, limit)), None)
@@ -183,7 +183,7 @@ class ShardSplitter:
         shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
         if shard is None or shard.id == META_SHARD or self._controller.now() < self._presplit_retry_at:
             return
-        at = before_filling(marks, *shard.span.bounds, self._size_limit())
+        at = before_filling(marks, *shard.span.bounds, self.size_limit())
         try:
             if at is not None and not self._map.is_merging(shard.id):
                 await self._split(shard.id, at)

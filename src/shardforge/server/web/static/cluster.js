@@ -130,6 +130,7 @@ function showChanges(status) {
     }
   }
   if (changes.length > CHANGES_SHOWN) changes.splice(CHANGES_SHOWN, Infinity, `and ${changes.length - CHANGES_SHOWN} more`);
+  changes.push(...(status.placement_notes ?? []).map((note) => note.message));
   showRows($("#nodes .changes"), changes, (change) => change, (change) => element("li", "", change), () => {});
 }
 
