@@ -60,7 +60,7 @@ from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.files import off_loop
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap, read_past
-from shardforge.storage.version_scan import VersionScan
+from shardforge.storage.version_scan import Interleaved, VersionScan
 
 ANSWER_BYTES: Final = limits.declare(__name__, "ANSWER_BYTES", 1 << 20, small=300)
 """A response is sent once its rows reach this size."""
@@ -230,7 +230,9 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
             overlay: list[KeyValue] = []
             if not page.quiet and leader.pending.visible_in(start, end, call.timestamp):
                 page.close()
-                low, high, values = await _wait_and_overlay(leader, start, end, call.timestamp, call.reverse, most)
+                low, high, values = await _wait_and_overlay(
+                    leader, start, end, call.timestamp, call.reverse, most, page.interleaved
+                )
                 overlay = sorted([page.sifted(write) for write in each(values.items())], reverse=not call.reverse)
                 count = call.rows_max
                 # Shrink the span to `count` intents. Otherwise a query with LIMIT would receive all of them.
@@ -260,8 +262,8 @@ class _Page:
         self._passes = _filter_of(leader.sql.remote_filters, call.remote_filter)
         if self._passes is not None:
             leader.counters.remote_filter_pages += 1
-        interleaved = self._passes.interleaved if isinstance(self._passes, Sieve) else None
-        self._versions = VersionScan(call.timestamp, call.reverse, interleaved)
+        self.interleaved = self._passes.interleaved if isinstance(self._passes, Sieve) else None
+        self._versions = VersionScan(call.timestamp, call.reverse, self.interleaved)
         self._walk: Walk | None = None
         self._rows_left: int = call.rows_max
         self._scan_rows_left = SIFTED_ROWS_MAX
@@ -349,7 +351,13 @@ def _filter_of(remote_filters: RemoteFilters, data: bytes) -> Passes | None:
 
 
 async def _wait_and_overlay(
-    leader: Leader, low: bytes, high: bytes, timestamp: Timestamp, reverse: bool, intents_max: int = INTENTS_MAX
+    leader: Leader,
+    low: bytes,
+    high: bytes,
+    timestamp: Timestamp,
+    reverse: bool,
+    intents_max: int = INTENTS_MAX,
+    interleaved: Interleaved | None = None,
 ) -> tuple[bytes, bytes, Values]:
     """Wait for a span's undecided commits. Return its first part, and the committed but unresolved writes there."""
     while True:
@@ -358,6 +366,9 @@ async def _wait_and_overlay(
         if not undecided:
             break
         await leader.wait_for(undecided[0])
+    if interleaved is not None and interleaved.index is not None:  # a large commit in other tables is not read
+        numbers, onward = interleaved.index.numbers, interleaved.onward
+        commits = [commit for commit in commits if commit.may_write(numbers, onward)]
     for commit in commits:
         low, high = commit.narrowed(low, high, INTENTS_MAX, reverse=reverse)
     commits = [commit for commit in commits if commit.touches(low, high)]

@@ -31,6 +31,7 @@ from collections.abc import Callable, Collection, Sequence
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler import chunks
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.locks.footprint import footprint_of
 from shardforge.shard.locks.key_spans import KeySpans
 
@@ -81,6 +82,8 @@ class PendingCommit:
         self.is_scanned = False
         """Whether a long scan has read the intents since the last resolution step."""
         self._sorted = ordered
+        self._has_index: dict[bytes, bool] | None = None
+        """Whether the commit has keys of a colocated index, by the numbers of those that were scanned."""
         self._footprint: list[bytes] | None = None
         self._resolved = 0
         """The length of the prefix of the sorted keys that is already resolved in the engine."""
@@ -127,6 +130,21 @@ class PendingCommit:
         keys = self.sorted_keys()
         at = bisect_left(keys, start, self._resolved)
         return at < len(keys) and keys[at] < end
+
+    def may_write(self, index: bytes, onward: Callable[[bytes, bool], bytes | None]) -> bool:
+        """Whether the commit may have a key of the colocated index with these numbers. The first call may yield.
+
+        `onward` skips the keys of other indexes. The answer is kept, because the keys are final once committed.
+        """
+        if not self.committed or self.spans is not None or self.places or self.files:
+            return True
+        known = self._has_index
+        if known is None:
+            known = {}
+            self._has_index = known
+        if index not in known:
+            known[index] = _has_wanted(self.sorted_keys(), onward)
+        return known[index]
 
     def keys_in(self, start: bytes, end: bytes) -> list[bytes]:
         """The keys in [start, end), in order."""
@@ -187,6 +205,17 @@ class PendingCommit:
             self._waiters = []
             for callback in waiters:
                 callback()
+
+
+def _has_wanted(keys: list[bytes], onward: Callable[[bytes, bool], bytes | None]) -> bool:
+    at, stop = bisect_left(keys, b"g"), bisect_left(keys, b"h")
+    while at < stop:
+        bound = onward(keys[at], False)
+        if bound is None:
+            return True
+        at = bisect_left(keys, bound, at + 1)
+        yield_point()
+    return False
 
 
 class PendingWatcher:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from shardforge.encoding.keys import colocated_prefix
 from shardforge.ids import Timestamp
 from shardforge.shard.calls.reads import ScanSpans
+from shardforge.shard.leader.resolution import Resolution
 from shardforge.sql.bulk.stretches import stretches_of
 from shardforge.sql.catalog.keyspace import IndexSpace, onward_function, owner_function
 from shardforge.sql.execute.remote_filter import terms
@@ -16,7 +18,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.txn.chunks import chunks_of
 from shardforge.txn.remote_filter import filter_of_owner
-from tests.inprocess import run, run_each, session_of
+from tests.inprocess import MEMORY, run, run_each, running_node, session_of
 from tests.unit.sql.test_linear_statements import calls
 
 COLUMNS = "(tenant int, id int, n int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'tenant')"
@@ -87,6 +89,27 @@ async def test_small_and_new_tables_cost_the_same_beside_few_and_many_tenants(no
         await work(f"first{last}")
         costs.append(await calls(work(f"second{last}"), ("shardforge.storage.version", "shardforge.storage.vacanc")))
     assert costs[1] <= 1.5 * costs[0], costs
+
+
+@pytest.mark.costly
+@pytest.mark.interpreted
+async def test_a_scan_reads_the_intents_of_a_large_commit_only_if_that_wrote_its_table(monkeypatch) -> None:
+    held, begin = [], Resolution.begin
+    async with running_node(replace(MEMORY, sql=replace(MEMORY.sql, transaction_stream_size=10_000))) as node:
+        session = session_of(node)
+        await run_each(session, *[f"CREATE TABLE {name} {COLUMNS}" for name in ("task", "small", "outbox")])
+        monkeypatch.setattr(Resolution, "begin", lambda resolution, **_: held.append(resolution))
+        load = "INSERT INTO task SELECT generate_series(1, 2000), 1, 1"
+        await run_each(session, "BEGIN", load, "INSERT INTO small VALUES (7, 1, 1)", "COMMIT")
+        assert held
+        for _ in range(2):
+            assert await run(session, "SELECT tenant FROM small") == [(7,)]
+            assert await run(session, "SELECT * FROM outbox") == []
+        assert await calls(run(session, "SELECT * FROM outbox"), "shardforge.shard") < 500
+        assert await run(session, "SELECT sum(n) FROM task") == [(2000,)]
+        monkeypatch.undo()
+        for resolution in held:
+            begin(resolution)
 
 
 @pytest.mark.parametrize("own", [(oids.INT4,), (oids.TEXT,), (oids.UUID,), (oids.INT4, oids.TEXT)])
