@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shardforge.sim.workloads import basic as workloads
-from shardforge.sql.ddl.backfill import catchup, rewrite
-from shardforge.sql.ddl.tables import alter_table, partition_rewrites
+from shardforge.sql.ddl.backfill import catchup, final_lock, rewrite
+from shardforge.sql.ddl.tables import alter_table
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
@@ -61,7 +61,7 @@ async def test_any_node_writes_a_table_anew_while_its_leaders_change(cluster: Cl
     await writer.run("COMMIT")
     assert await altering == "ok"
     assert await writer.rows("SELECT sum(n)::int, min(pg_typeof(n)::text) FROM t") == [(50, "bigint")]
-    assert rounds == [0, 50]
+    assert (rounds[0], sum(rounds)) == (0, 50)
 
 
 async def partitions_move_while_the_controller_fails(cluster: Cluster) -> None:
@@ -91,10 +91,43 @@ def test_partitions_move_while_the_controller_fails() -> None:
 
 
 @pytest.mark.mutant
-def test_partitions_that_skip_the_last_changes_are_noticed() -> None:
-    skipping = mutated(partition_rewrites.rewrite_partitions, "        await _catch_up_all(ddl, copies)\n", "")
+def test_partitions_that_skip_the_last_changes_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(final_lock, "WAIT_MS", 60_000)  # so that the writer commits after the last unlocked round
+    skipping = mutated(rewrite.Switch.finish, "await self._catch_up()", "pass")
     with skipping, pytest.raises(AssertionError, match="an update is lost"):
         run_scene(partitions_move_while_the_controller_fails)
+
+
+async def writers_pass_a_rewrite_that_waits_for_a_reader(cluster: Cluster) -> None:
+    reader, writer, owner = await cluster.session(1), await cluster.session(2), await cluster.session(3)
+    await writer.run(
+        "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id)",
+        "CREATE TABLE part PARTITION OF t DEFAULT",
+        "INSERT INTO t VALUES (1, 0)",
+        "SET lock_timeout = '1s'",
+    )
+    await reader.run("BEGIN", "TABLE part")
+    altering = owner.start("BEGIN", "ALTER TABLE t ALTER n TYPE bigint", "COMMIT")
+    for _ in range(10):
+        await asyncio.sleep(0.2)
+        assert await writer.outcome("UPDATE t SET n = n + 1") == "ok", "a writer is stalled"
+    assert not altering.done()
+    await reader.run("COMMIT")
+    assert await altering == "ok"
+    assert await writer.rows("SELECT n, pg_typeof(n)::text FROM t") == [(10, "bigint")]
+
+
+def test_writers_pass_a_rewrite_that_waits_for_a_reader() -> None:
+    run_scene(writers_pass_a_rewrite_that_waits_for_a_reader)
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    "change", [("timeout_ms=limit_ms", "timeout_ms=0"), ("locks.release_since(owner, before)", "pass")]
+)
+def test_a_rewrite_that_stalls_writers_is_noticed(change: tuple[str, str]) -> None:
+    with mutated(final_lock.try_locks, *change), pytest.raises(AssertionError, match="a writer is stalled"):
+        run_scene(writers_pass_a_rewrite_that_waits_for_a_reader)
 
 
 @pytest.mark.mutant

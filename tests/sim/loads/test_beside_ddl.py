@@ -251,7 +251,9 @@ def ddl_behind_a_dead_loader(ddl):
     run_scene(scene, nodes=4, shards=1)
 
 
-@pytest.mark.parametrize("ddl", [["CREATE INDEX ON t (code)"], ["BEGIN", "ALTER TABLE t ALTER id TYPE int8", "COMMIT"]])
+@pytest.mark.parametrize(
+    "ddl", [["CREATE INDEX ON t (code)"], ["BEGIN", "LOCK TABLE t", "ALTER TABLE t ALTER id TYPE int8", "COMMIT"]]
+)
 @pytest.mark.parametrize("is_broken", [False, pytest.param(True, marks=pytest.mark.mutant)])
 def test_ddl_sees_the_load_of_a_process_that_has_just_died(ddl, is_broken):
     with (

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 from msgspec.structs import replace
 
@@ -52,7 +52,10 @@ from shardforge.sql.ddl.object_locks import (
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
 from shardforge.sql.stored.references import Kind, Mention
-from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+from shardforge.txn.coordinator import LockStrength, WaitPolicy
+
+if TYPE_CHECKING:
+    from shardforge.sql.ddl.backfill.rewrite import Switch
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))
@@ -91,6 +94,8 @@ class Ddl:
         self.has_applied = False
         self.changed_columns: dict[int, set[str]] = {}
         """Names of the columns whose values changed, by table. `verify_changed` checks them at statement end."""
+        self.switch: Switch | None = None
+        """The online rewrites that have copied their tables, but not yet locked them."""
         self.before = ctx.catalog
         """The catalog just before the statement's first change."""
         self.changes: list[Change] = []
@@ -176,12 +181,6 @@ class Ddl:
     async def new_row_type(self) -> int:
         """Allocate the oid of a new table's or view's row type. Its array type uses the following oid."""
         return ROW_OIDS.start + 2 * await self.store.new_oid()
-
-    @property
-    def alone(self) -> bool:
-        """Whether this is an implicit READ COMMITTED transaction that holds no lock and has written nothing."""
-        begun = self.ctx.in_block or self.ctx.lock_owner.held or self.transaction.has_written
-        return not begun and self.transaction.isolation is Isolation.READ_COMMITTED
 
     def is_committed(self, table: Table) -> bool:
         """Whether the table is visible to other transactions, that is, was not created by this one."""

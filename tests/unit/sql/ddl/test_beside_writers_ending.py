@@ -254,9 +254,11 @@ async def test_a_snapshot_from_before_is_refused(node: Node, session: Session) -
 @pytest.mark.parametrize(
     ("before", "sql"),
     [
-        (["begin"], WIDEN),
+        (["begin", "update t set n = 0 where id = 1"], WIDEN),
+        (["begin", "select from t where id = 1 for share"], WIDEN),
+        (["begin isolation level repeatable read", "select from t where id = 1"], WIDEN),
         (["delete from t where id > 900"], WIDEN),
-        ([], "alter table t alter n type bigint, add y int"),
+        ([], "alter table t alter n type bigint, drop s"),
         ([], "alter table t alter id type bigint using (random() * 1e15)::bigint"),
         ([], "alter table t drop constraint t_pkey"),
     ],

@@ -9,7 +9,8 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.purge import Purger
-from shardforge.sql.ddl.tables import alter_options, alter_table, create_table, partition_rewrites
+from shardforge.sql.ddl.backfill import rewrite
+from shardforge.sql.ddl.tables import alter_options, alter_table, create_table
 from shardforge.sql.session.session import Session
 from tests.beside_writers import Gate, described, indexes_agree, nothing_is_held, stored
 from tests.inprocess import failure, run, run_each, run_script, session_of
@@ -58,7 +59,7 @@ async def check_rows(node: Node, session: Session) -> None:
 def online(monkeypatch: pytest.MonkeyPatch) -> Gate:
     """Makes a small tree move beside writers, and holds it when all partitions are copied."""
     monkeypatch.setattr(alter_table, "ROWS_UNDER_THE_LOCK", 6)
-    return Gate(monkeypatch, partition_rewrites, "_catch_up_all")
+    return Gate(monkeypatch, rewrite, "catch_up")
 
 
 @pytest.mark.parametrize(("options", "layout"), [(KEYED, "k"), ("WITH (sharding = 'hash')", "hash"), ("", "range")])
@@ -203,8 +204,8 @@ async def test_a_change_that_fails_at_the_end_leaves_nothing(
 ) -> None:
     assert node.instance is not None
     await run_script(session, TREE.format(options=""))
-    copies, copy = [], partition_rewrites.copy
-    monkeypatch.setattr(partition_rewrites, "copy", lambda *given: copies.append(given[1].new) or copy(*given))
+    copies, copy = [], rewrite.copy
+    monkeypatch.setattr(rewrite, "copy", lambda *given: copies.append(given[1].new) or copy(*given))
     reader = session_of(node)
     await run(session, "SET lock_timeout = 20")
     async with online.beside(session, "ALTER TABLE t SET (shard_key = 'k')") as altering:

@@ -9,6 +9,7 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATPrepAlterColumnType, 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -31,7 +32,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     evaluator,
     verify_virtual,
 )
-from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
+from shardforge.sql.ddl.backfill.rewrite import after_switch, rewrite_columns
 from shardforge.sql.ddl.backfill.row_conversion import CopiedColumn
 from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
@@ -119,15 +120,20 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         values = {i: _evaluator(ddl, table, column) for i, column in rewritten.items()}
         equal = [i for i, column in rewritten.items() if column.equal]
         new = await rewrite_columns(ddl, replace(table, layouts=layouts), new, values, equal)
+    await after_switch(ddl, new, partial(_update_dependents, ddl, table, new, list(columns.values())))
+    return new
+
+
+async def _update_dependents(ddl: Ddl, table: Table, new: Table, columns: list[Retyped]) -> None:
+    """Finish a type change with the steps that need the exclusive lock, or that would block writers themselves."""
     await rewrite_statistics_expressions(ddl, table, new)
-    for column in columns.values():
+    for column in columns:
         # Check again: a dependent definition may have been added before the exclusive lock was taken.
         _check_unused(ddl, table, column.old)
         if column.new.virtual:
             await verify_virtual(ddl, new, column.new)
         if column.new.identity and column.new.type_oid != column.old.type_oid:
             await _retype_sequence(ddl, new, column.new)
-    return new
 
 
 def drops_read_by_using(commands: list[Node]) -> list[Node]:

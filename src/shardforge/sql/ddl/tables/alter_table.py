@@ -19,9 +19,9 @@ from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.partitions import partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.kinds import IndexRelation, unsupported_for
-from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.ddl.backfill.by_rows import has_rows
-from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK
+from shardforge.sql.ddl.backfill.rewrite import ROWS_UNDER_THE_LOCK, switching_together
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.events.rewrites import announce_rewrites
 from shardforge.sql.ddl.names import find, range_var, sql_words, wrong_kind_error
@@ -136,6 +136,14 @@ async def _alter_with_descendants(ddl: Ddl, node: Node) -> str:
         return await alter_with_descendants(ddl, found, node, _alter)
     if not isinstance(found, Table) or (found.partitioning is None and found.bound is None):
         return await _alter(ddl, node)
+    if found.partitioning is None:
+        return await _alter_in_tree(ddl, found, node)
+    async with switching_together(ddl, found):
+        return await _alter_in_tree(ddl, found, node)
+
+
+async def _alter_in_tree(ddl: Ddl, found: Table, node: Node) -> str:
+    """Alter a partition or a partitioned table, and then the partitions below it."""
     only = not node["relation"].get("inh")
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
     await check_commands(ddl, found, commands, only=only)
@@ -163,14 +171,15 @@ async def _alter_partitions(ddl: Ddl, before: Table, table: Table, node: Node) -
             locked = await ddl.lock(partition, ddl.strongest_lock(table))
             partition_commands = [{"AlterTableCmd": for_partition(table, locked, command)} for command in commands]
             inner = {**node, "relation": range_var(ddl.catalog, locked), "cmds": partition_commands}
-            await _alter(ddl, inner)
+            await _alter(ddl, inner, is_locked=True)
             updated = ddl.catalog.table_by_id(partition.id)
             if updated is not None and updated.partitioning is not None:
                 await _alter_partitions(ddl, locked, updated, inner)
     await pass_on(ddl, before)
 
 
-async def _alter(ddl: Ddl, node: Node) -> str:
+async def _alter(ddl: Ddl, node: Node, *, is_locked: bool = False) -> str:
+    """Run the commands on one relation. `is_locked` marks a partition that already has the lock of its parent."""
     kind = node.get("objtype", "OBJECT_TABLE")
     tag = f"ALTER {sql_words(kind)}"
     commands = [item["AlterTableCmd"] for item in node["cmds"]]
@@ -187,7 +196,7 @@ async def _alter(ddl: Ddl, node: Node) -> str:
     for command in commands:
         if command["subtype"] not in _COMMANDS and command["subtype"] not in ("AT_ChangeOwner", "AT_AlterColumnType"):
             raise unsupported(f"ALTER TABLE ... {_action(command['subtype'])}")
-    mode = lock_mode(commands)
+    mode = ddl.strongest_lock(found) if is_locked else lock_mode(commands)
     if mode is TableLockMode.ACCESS_EXCLUSIVE and await _can_rewrite_online(ddl, found, commands):
         mode = TableLockMode.SHARE_UPDATE_EXCLUSIVE
     if commands[0]["subtype"] == "AT_DetachPartition":
@@ -245,17 +254,37 @@ def _pass_number(command: Node) -> int:
 async def _can_rewrite_online(ddl: Ddl, table: Table, commands: list[Node]) -> bool:
     """Whether to rewrite the table online, that is, without blocking writers.
 
-    The table must be large. The command must also be the only work of its transaction, because concurrent writers would
-    not see a transaction block's uncommitted changes.
+    The table must be large. A rewrite ends with the exclusive lock, so only the command that runs first can be online.
     """
-    if len(commands) > 1 or commands[0]["subtype"] not in _REWRITING or not ddl.alone:
+    retypes = [command["subtype"] == "AT_AlterColumnType" for command in commands]
+    first = min(commands, key=_pass_number)
+    if first["subtype"] not in (_REWRITING if len(commands) == 1 else ("AT_AlterColumnType",)):
         return False
-    tree = with_partitions(ddl.catalog, table) if options.names_layout(commands[0]) else [table]
+    tree = list(with_partitions(ddl.catalog, table)) if all(retypes) or options.names_layout(first) else [table]
+    if not _can_commit_separately(ddl) or not all(_is_open_to_writers(ddl, one) for one in tree):
+        return False
     stored = [one for one in tree if one.partitioning is None]
     for one in stored:
         if await has_rows(ddl, one, more_than=ROWS_UNDER_THE_LOCK // len(stored)):
             return True
     return False
+
+
+def _can_commit_separately(ddl: Ddl) -> bool:
+    """Whether the transaction would see the batches that an online rewrite commits, and cannot block them.
+
+    The span locks and streamed writes of a large transaction may cover the keys of other tables with a shard key.
+    """
+    transaction = ddl.transaction
+    is_large = transaction.streamed is not None or transaction.row_locks.spans is not None
+    return not transaction.kept_snapshot and not is_large
+
+
+def _is_open_to_writers(ddl: Ddl, table: Table) -> bool:
+    """Whether other sessions can write to a table, and this transaction has neither written nor locked a row of it."""
+    held = set(modes_of(ddl.ctx.lock_owner.held.get(table.id, 0)))
+    is_shared = ddl.is_committed(table) and not table.temporary_session
+    return is_shared and held <= {TableLockMode.ACCESS_SHARE, TableLockMode.SHARE_UPDATE_EXCLUSIVE}
 
 
 _ACTIONS: Final = {

@@ -18,7 +18,6 @@ from shardforge.sql.ddl.backfill.row_conversion import copied_columns
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.tables.alter_options import sharding_for, with_sharding
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.ddl.tables.partition_rewrites import rewrite_partitions
 from shardforge.sql.ddl.tables.storage_options import kept
 from shardforge.sql.stored.layouts import has_explicit_layout, inherited_layout, layout_in_force, own_layout
 
@@ -60,11 +59,8 @@ async def _follow(ddl: Ddl, root: Table, layout: dict[str, str]) -> None:
             await refuse_in_use(ddl, old, "ALTER TABLE")
             if old.partitioning is not None:
                 await ddl.revise(new)
-        if stored and ddl.admits_writers(root):
-            await rewrite_partitions(ddl, root, stored)
-        else:
-            for old, new in stored:
-                await rewrite(ddl, old, new, copied_columns(old, new))
+        for old, new in stored:
+            await rewrite(ddl, old, new, copied_columns(old, new))
 
 
 async def _lock_tree(ddl: Ddl, table: Table) -> None:
