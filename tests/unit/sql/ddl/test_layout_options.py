@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from shardforge.node import Node
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.ddl.tables import alter_options
 from shardforge.sql.session.session import Session
 from shardforge.sql.stored.layouts import shard_key_names, shard_key_text
-from tests.beside_writers import described
+from tests.beside_writers import described, indexes_agree
 from tests.inprocess import run, run_script
 
 NAMES = ("org", "Org Id", "a,b", " padded ", '"quoted"', '"', 'in"side', '","', "it's", "a=b", "line\nbreak", "\\")
@@ -56,3 +59,19 @@ async def test_a_column_that_takes_the_old_name_does_not_become_the_shard_key(se
     await run(session, "ALTER TABLE t RESET (shard_key)")
     assert await reloptions(session, "t") == ["fillfactor=70"]
     assert (await described(session)).sharding.kind == "range"
+
+
+@pytest.mark.parametrize("change", ["RESET (shard_key)", "SET (sharding = 'hash')", "SET (shard_key = 'v')"])
+async def test_a_former_shard_key_can_be_dropped(node: Node, session: Session, change: str) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE t (k int, j text, v int UNIQUE) WITH (shard_key = 'k, j');
+        INSERT INTO t VALUES (NULL, 'a', 1), (7, NULL, 2), (8, 'b', 3)""",
+    )
+    with pytest.MonkeyPatch.context() as earlier_release:  # it left the columns in the row key
+        earlier_release.setattr(alter_options, "with_sharding", lambda ddl, table, new: replace(table, sharding=new))
+        await run(session, f"ALTER TABLE t {change}")
+    await run(session, "ALTER TABLE t DROP k, DROP j")
+    await run_script(session, "INSERT INTO t VALUES (4); DELETE FROM t WHERE v = 1; UPDATE t SET v = 5 WHERE v = 2")
+    assert await run(session, "TABLE t ORDER BY v") == [(3,), (4,), (5,)]
+    await indexes_agree(node, session, "t")

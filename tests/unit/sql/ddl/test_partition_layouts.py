@@ -219,3 +219,13 @@ async def test_a_change_that_fails_at_the_end_leaves_nothing(
         pass
     assert [any(await stored(node, one)) for one in copies] == [False] * len(LEAVES)
     await check_rows(node, session)
+
+
+async def test_partitions_without_a_key_can_lose_their_former_shard_key(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (k int, day int) PARTITION BY LIST (day) {KEYED};
+        CREATE TABLE part PARTITION OF t DEFAULT; INSERT INTO t VALUES (1, 1);
+        ALTER TABLE t RESET (shard_key); ALTER TABLE t DROP k; INSERT INTO t VALUES (2)""",
+    )
+    assert await run(session, "TABLE t ORDER BY day") == [(1,), (2,)]
