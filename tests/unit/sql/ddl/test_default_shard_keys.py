@@ -78,9 +78,15 @@ async def test_a_partition_follows_its_parent_instead(session: Session) -> None:
 
 
 async def test_the_restore_of_a_dump_does_not_apply_it(session: Session) -> None:
+    await run(session, "SET check_function_bodies = false")
     await run_each(session, "SELECT set_config('search_path', '', false)", "CREATE TABLE app.dumped (org int)")
     await run_each(session, "SET search_path = ''", "CREATE TABLE app.written (org int)")
     assert (await layout(session, "app.dumped"), await layout(session, "app.written")) == ("range", (1,))
+
+
+async def test_an_application_with_an_empty_search_path_gets_it(session: Session) -> None:
+    await run_each(session, "SELECT set_config('search_path', '', false)", "CREATE TABLE app.t (org int)")
+    assert await layout(session, "app.t") == (1,)
 
 
 async def test_it_stays_with_a_renamed_schema_and_goes_into_a_copy(node: Node, session: Session) -> None:

@@ -25,9 +25,9 @@ def default_layout(ddl: Ddl, schema: Schema, table: Table) -> dict[str, str]:
 
 def _obstacle(ddl: Ddl, table: Table, layout: dict[str, str]) -> str:
     # A dump sets the default before it creates the tables, and declares the shard key of each table that has one.
-    # It is recognized by its search path, as in `virtual.dump_guard`: SET search_path = '' stores '""' instead.
-    if ddl.ctx.settings.get("search_path") == "":
-        return "The search path is empty, as in the restore of a dump."
+    # It is recognized by two of its settings, because an application may have an empty search path too.
+    if ddl.ctx.settings.get("search_path") == "" and not ddl.ctx.checks_bodies:
+        return "The search path is empty and check_function_bodies is off, as in the restore of a dump."
     try:
         sharding_for(ddl, table, layout)
     except QueryError as error:
