@@ -158,3 +158,14 @@ async def test_expressions_that_depend_on_the_type_are_evaluated_again(node: Nod
     )
     await indexes_agree(node, session)
     assert await answer(session, "alter table t alter checked type inet") == "23514"
+
+
+async def test_older_rows_keep_an_object_identifier_as_their_default(session: Session) -> None:
+    await run_each(
+        session,
+        "create table t as select 1 as n",
+        "alter table t add kept regproc default 'now', add many regprocedure[] default '{abs(int)}'",
+        "alter table t add one regoperator default '+(int,int)', add vector oidvector default '1 2'",
+        "alter table t alter kept type regprocedure",
+    )
+    assert (await run_text(session, "table t"))[0] == [["1", "now()", "{abs(integer)}", "+(integer,integer)", "1 2"]]

@@ -22,6 +22,7 @@ from shardforge.sql.catalog.collations import has_ascii_letters, is_nondetermini
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.catalog.missing import missing_text
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.ddl import expressions
@@ -65,7 +66,7 @@ from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.stored.expressions import columns_of, columns_read, is_volatile
 from shardforge.sql.stored.layouts import shard_key_text
 from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import format_type, input_function, output_function
+from shardforge.sql.types.registry import format_type, input_function
 
 
 class Retyped(NamedTuple):
@@ -183,7 +184,7 @@ def _plan_type_change(ddl: Ddl, table: Table, command: Node) -> Retyped:
     kept = all(keeps_stored_form(ddl, *cast) for cast in casts) and _computes_alike(ddl, table, column, changed)
     if kept and column.missing is not None:
         missing = input_function(column.type_oid, STORED_TEXT)(column.missing)
-        changed = replace(changed, missing=output_function(type_oid, STORED_TEXT)(missing))
+        changed = replace(changed, missing=missing_text(type_oid, missing))
     return Retyped(column, changed, value, kept, assigned, equal)
 
 

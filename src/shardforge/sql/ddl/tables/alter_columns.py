@@ -25,6 +25,7 @@ from shardforge.sql.bind.tables import column_default, identity_of
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.catalog.kinds import EXTENSION
+from shardforge.sql.catalog.missing import missing_text
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
@@ -50,8 +51,7 @@ from shardforge.sql.objects.addresses import address_of, column_address
 from shardforge.sql.objects.identities import describe
 from shardforge.sql.stored.expressions import is_volatile, next_value_of
 from shardforge.sql.stored.not_nulls import parents_of
-from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import is_row_type, output_function
+from shardforge.sql.types.registry import is_row_type
 
 # ---- ADD COLUMN ----------------------------------------------------------------------------------
 
@@ -115,7 +115,7 @@ async def _store_column(ddl: Ddl, old: Table, new: Table, column_def: ColumnDefi
         if column.not_null and await has_rows(ddl, old):
             raise null_values_error(ddl, new, column.name)
         return await ddl.revise(new)
-    text = output_function(column.type_oid, STORED_TEXT)(missing)
+    text = missing_text(column.type_oid, missing)
     return await ddl.revise(build.replace_column(new, replace(column, missing=text)))
 
 
