@@ -94,10 +94,14 @@ class Stage(ABC):
             raise BrokenError("the tables cannot be used afterwards", f"{sql}: {answer or 'waits'}")
         return answer.rows
 
+    async def create(self, schema: Schema) -> None:
+        """Replace the tables of a schema, and fill them."""
+        await self.run(KEEPER, schema.creation())
+
     async def play(self, schema: Schema, level: str, steps: Sequence[Step], nodes: str = "111") -> Outcome:
         """Play steps that end all their transactions, check the indexes, and put the first rows back."""
         if not self._plays[schema.name] % PLAYS_PER_TABLE:
-            await self.run(KEEPER, schema.creation())
+            await self.create(schema)
         self._plays[schema.name] += 1
         clients = [step.session + nodes[ord(step.session) - ord("A")] for step in steps]
         settings = (

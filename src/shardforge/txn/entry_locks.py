@@ -7,6 +7,7 @@ waiting. Otherwise it releases the entry, waits for the row, and rereads the ent
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from shardforge.errors import serialization_failure
@@ -46,14 +47,17 @@ async def follow_entry(
         return True
     set_back(transaction, entry, before)
     row_before = transaction.locks.get(row)
-    locked = await lock_via_leader(transaction, row, strength, WaitPolicy.FOUND)
-    if locked.granted and await _newest(transaction, entry) == row:
+    # A row that has only moved to another key still satisfies KEY SHARE, so the entry decides whether the row is gone.
+    with transaction.as_of_now() if strength is LockStrength.KEY_SHARE else nullcontext():
+        locked = await lock_via_leader(transaction, row, strength, WaitPolicy.FOUND)
+    if locked.granted and await newest_value(transaction, entry) == row:
         return True  # the row lock prevents the entry from changing
     set_back(transaction, row, row_before)
     return False
 
 
-async def _newest(transaction: Transaction, key: bytes) -> bytes | None:
+async def newest_value(transaction: Transaction, key: bytes) -> bytes | None:
+    """Read the newest committed value of a key without locking it."""
     while True:
         try:
             found: Found = await transaction.coordinator.router.shard_of(key).ask(ReadKeys([key], INFINITY))

@@ -11,7 +11,7 @@ from tests.interleavings.playing import KEEPER, BrokenError, Stage, index_querie
 from tests.interleavings.reference import Recorded
 from tests.interleavings.sample import OUTCOMES, drawn_scenes, found_scenes
 from tests.interleavings.scenes import Scene
-from tests.interleavings.schemas import COPIES, DDL, SCHEMAS
+from tests.interleavings.schemas import COPIES, DDL, SCHEMAS, Schema
 from tests.interleavings.search import Report, play_all
 from tests.interleavings.simulated import simulate
 
@@ -19,6 +19,24 @@ from tests.interleavings.simulated import simulate
 @pytest.mark.parametrize("scenes", [found_scenes, drawn_scenes])
 def test_the_judge_accepts_the_outcomes_of_the_sample(scenes: Callable[[], list[Scene]]) -> None:
     report, chosen = Report(Recorded(OUTCOMES)), scenes()
+    for played in play_all(chosen):
+        report.add(*played)
+    assert report.accepted.total() == len(chosen), report.text()
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("scenes", [found_scenes, drawn_scenes])
+def test_it_does_so_with_a_shard_key_beside_each_primary_key(
+    scenes: Callable[[], list[Scene]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def create(stage: Stage, schema: Schema) -> None:
+        await stage.run(KEEPER, schema.creation())
+        for table in schema.tables:
+            await stage.run(KEEPER, f"ALTER TABLE {table.name} ADD tenant int DEFAULT 7, SET (shard_key = 'tenant')")
+
+    monkeypatch.setattr(Stage, "create", create)
+    report = Report(Recorded(OUTCOMES))
+    chosen = [scene for scene in scenes() if scene.schema not in COPIES]  # COPY would notice the additional column
     for played in play_all(chosen):
         report.add(*played)
     assert report.accepted.total() == len(chosen), report.text()

@@ -7,6 +7,7 @@ unless "->" names its SQLSTATE. Each session is in a block until it says otherwi
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from functools import partial
 
 import pytest
@@ -59,7 +60,9 @@ def overtaken(first: str, waiting: str, then: str, *, ending: str = "ok", end: s
     return [f"A: {first}", f"B waits: {waiting}", f"A: {then}", f"A: {end}", f"B ends -> {ending}"]
 
 
-SCRIPTS: dict[str, tuple[list[str], str, str]] = {
+type Script = tuple[list[str], str, str]
+"""The steps, the source of a query, and the rows that it returns afterwards."""
+SCRIPTS: dict[str, Script] = {
     "a foreign key misses a renamed parent": (
         overtaken(HOLD, "INSERT INTO post VALUES (1, NULL, 'ann')", RENAME, ending="23503"),
         "post",
@@ -281,12 +284,17 @@ SCRIPTS: dict[str, tuple[list[str], str, str]] = {
 
 
 async def play(names: list[str], node: int, cluster: Cluster) -> None:
-    """Play scripts, with B at `node`."""
+    await play_scripts(SCHEMA, ROWS, [(name, SCRIPTS[name]) for name in names], node, cluster)
+
+
+async def play_scripts(
+    schema: Sequence[str], first_rows: Sequence[str], scripts: list[tuple[str, Script]], node: int, cluster: Cluster
+) -> None:
+    """Play named scripts, with B at `node`."""
     clients = {"A": await cluster.session(1), "B": await cluster.session(node), "C": await cluster.session(3)}
-    await clients["A"].run(*SCHEMA)
-    for name in names:
-        steps, source, expected = SCRIPTS[name]
-        await clients["A"].run(*ROWS)
+    await clients["A"].run(*schema)
+    for name, (steps, source, expected) in scripts:
+        await clients["A"].run(*first_rows)
         for client in clients.values():
             await client.run("BEGIN")
         running: dict[str, asyncio.Task[str]] = {}
@@ -327,7 +335,11 @@ async def test_a_unique_key_cannot_be_written_without_its_lock(cluster: Cluster)
 
 
 MUTANTS = {
-    "an upsert inserts after a rename": (entry_locks.follow_entry, "await _newest(transaction, entry) == row", "True"),
+    "an upsert inserts after a rename": (
+        entry_locks.follow_entry,
+        "await newest_value(transaction, entry) == row",
+        "True",
+    ),
     "two upserts take turns": (entry_locks.follow_entry, "set_back(transaction, entry, before)", "pass"),
     "a foreign key misses a renamed parent": (
         statement_locks.keep_referenced,

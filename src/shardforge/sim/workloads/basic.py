@@ -22,6 +22,7 @@ from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
 from shardforge.sim.workloads.imports import Imports
 from shardforge.sim.workloads.jobs import Jobs
+from shardforge.sim.workloads.layouts import Layouts
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
@@ -504,6 +505,7 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     "imports": Imports,
     "shipments": Shipments,
     "rewrites": lambda: DdlBesideDml((*REWRITES, *CHECKS)),
+    "layouts": Layouts,
     "operator": Operator,
     "standby": Standby,
     "scheduled": Scheduled,

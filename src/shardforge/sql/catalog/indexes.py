@@ -8,6 +8,7 @@ was used.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -97,7 +98,9 @@ class IndexColumn(msgspec.Struct, frozen=True):
 
 
 class Index(msgspec.Struct, frozen=True):
-    """An index. The primary index stores the rows themselves.
+    """An index. The primary index stores the rows themselves, under their *row key*.
+
+    It is either the PRIMARY KEY or an unnamed index that SQL cannot see (docs/internals/row-keys.md).
 
     `number` identifies the index in keys. It is 1 for the primary index, and otherwise the index's oid or a new oid
     that REINDEX allocates. A table never reuses a number, because the entries of a failed CREATE INDEX are removed
@@ -132,8 +135,8 @@ class Index(msgspec.Struct, frozen=True):
     declared_primary: bool = False
     """A PRIMARY KEY that does not store the rows, so `primary` is false.
 
-    It either has a nondeterministic collation or is deferrable. If it is deferrable, `unique` is also false, because
-    two rows may temporarily have the same key.
+    It lacks a column of the shard key, has a nondeterministic collation or is deferrable. If it is deferrable, `unique`
+    is also false, because two rows may temporarily have the same key.
     """
     nulls_not_distinct: bool = False
     """Whether a unique index treats NULLs as equal (NULLS NOT DISTINCT)."""
@@ -160,6 +163,11 @@ class Index(msgspec.Struct, frozen=True):
     """Whether this is the temporary second index of a background rebuild.
 
     A new controller (the process that runs cluster-wide jobs) drops any that its predecessor left.
+    """
+    extended: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
+    """Whether this is an unnamed primary index over the shard key followed by the PRIMARY KEY.
+
+    The PRIMARY KEY alone identifies a row, so a row keeps its identity when a new shard key value moves it.
     """
 
     @property
@@ -211,6 +219,11 @@ class Index(msgspec.Struct, frozen=True):
         return self.declared_primary or (self.primary and bool(self.name))
 
     @property
+    def is_unique_key(self) -> bool:
+        """Whether SQL sees it as a unique index over all rows, which is what a foreign key can reference."""
+        return self.unique and self.predicate is None and bool(self.name)
+
+    @property
     def admits_once(self) -> bool:
         """Whether keys are unique, at the latest once deferred checks have run."""
         return self.unique or (self.deferrable and not self.exclusion)
@@ -219,6 +232,17 @@ class Index(msgspec.Struct, frozen=True):
     def guarded(self) -> bool:
         """Whether its constraint is checked only after a statement has written all of its rows."""
         return self.deferrable or bool(self.exclusion)
+
+
+def identifying_index(indexes: Sequence[Index]) -> Index:
+    """The index that stands for a table's row key in SQL: the primary index, or the PRIMARY KEY that it extends."""
+    primary = indexes[0]
+    return next((index for index in indexes if index.declared_primary), primary) if primary.extended else primary
+
+
+def shown_index(indexes: Sequence[Index], index: Index) -> Index:
+    """The index that messages, plans and usage statistics name for `index`, which is one of `indexes`."""
+    return identifying_index(indexes) if index.extended else index
 
 
 _VECTOR_DEFAULTS: Final = {"m": 16, "ef_construction": 64, "lists": 100}

@@ -35,7 +35,7 @@ from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Table
-from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
+from shardforge.sql.catalog.indexes import Index, IndexColumn, identifying_index, key_oid
 from shardforge.sql.catalog.operator_classes import index_layout, is_inverted
 from shardforge.sql.opclasses.base import OperatorClass
 from shardforge.sql.opclasses.queries import Region, Stretch, Term, united
@@ -81,7 +81,7 @@ def storage_number(table: Table) -> int:
 
 def ctid_column(table: Table) -> int | None:
     """The column that ctids are derived from: the hidden row number, or a primary key that is one integer column."""
-    parts = table.indexes[0].columns
+    parts = identifying_index(table.indexes).columns
     last = column_of(table, parts[-1].column_id)
     return last.id if last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23)) else None
 

@@ -29,7 +29,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.copy.feed_guard import RESTART_HINT, FeedGuard, followed_table
-from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
+from shardforge.sql.execute.dml.rowwriter import identity_function, row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import constant_text, flag
@@ -38,7 +38,8 @@ from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.table_locks import lock_relation
 from shardforge.sql.types import oids
-from shardforge.txn.feeds.feed import COALESCE_SECONDS, Feed, changes, rows_at
+from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.feeds.feed import COALESCE_SECONDS, Change, Feed, changes, read_changes, rows_at
 
 OPTION = "changefeed"
 _OPTIONS = (OPTION, "cursor", "initial_scan", "resolved", "until")
@@ -145,7 +146,8 @@ async def _rows(session: SessionState, relation: Node, table: Table, options: Op
             while True:
                 until = min(await coordinator.oracle.next(), last)
                 await guard.advance(until)
-                async for batch in changes(feed, until):
+                async for found in changes(feed, until):
+                    batch = await _with_moves_joined(coordinator, table, found) if table.indexes[0].extended else found
                     guard.check_current()
                     yield [(c.timestamp, _event(c.before, c.after), write(c.before), write(c.after)) for c in batch]
                 left = (end - clock.monotonic_ns()) / 1e9
@@ -153,6 +155,30 @@ async def _rows(session: SessionState, relation: Node, table: Table, options: Op
                     break
                 await feed.wait(left)
             yield [(feed.position, "resolved", None, None)]
+
+
+async def _with_moves_joined(coordinator: Coordinator, table: Table, batch: list[Change]) -> list[Change]:
+    """Replace the delete and the insert of a row that has moved to another row key with one update.
+
+    The two can be in different batches. So each is recognized alone, by the row's entry in the PRIMARY KEY, which the
+    same commit has changed from the old row key to the new one.
+    """
+    entry_of = identity_function(table)
+    halves = [change for change in batch if change.before is None or change.after is None]
+    hints = dict.fromkeys((one.timestamp, entry_of(one.before or one.after or b"")) for one in halves)
+    entries = await read_changes(coordinator.client, list(hints))
+    origins = {(one.timestamp, one.after): (one.timestamp, one.before) for one in entries if one.before and one.after}
+    wanted = [origins[one.timestamp, one.key] for one in halves if (one.timestamp, one.key) in origins]
+    old_rows = {(one.timestamp, one.key): one.before for one in await read_changes(coordinator.client, wanted)}
+    left = set(origins.values())
+    joined: list[Change] = []
+    for change in batch:
+        hint = change.timestamp, change.key
+        if hint in origins:
+            joined.append(change._replace(before=old_rows[origins[hint]]))
+        elif hint not in left:
+            joined.append(change)
+    return joined
 
 
 def _event(before: bytes | None, after: bytes | None) -> str:

@@ -15,6 +15,7 @@ from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import shown_index
 from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.execute.ctids import CtidSpans
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
@@ -46,14 +47,14 @@ class AccessReader:
         self.access = access
         self.space = space_of(table, access.index)
         self.primary = access.index.primary
-        self.used = table.id if access.whole else access.index.id
+        self.used = table.id if access.whole else shown_index(table.indexes, access.index).id
         """The id of the table or index under which `usage` counts these scans."""
         self._matches = [self._match(match, layout) for match in access.equal]
         self._low = self._bound(access.low, layout)
         self._high = self._bound(access.high, layout)
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
         is_by_ctid = bool(access.region) and access.region[0].column == CTID
-        self._ctids = CtidSpans(table, access.region[0], layout) if is_by_ctid else None
+        self._ctids = CtidSpans(table, access.index, access.region[0], layout) if is_by_ctid else None
         self._region = Searches(self.space, access.region, layout) if access.region and not is_by_ctid else None
         may_be_whole = access.whole or self._ctids is not None
         self.owns = self.space.owner() if may_be_whole else None

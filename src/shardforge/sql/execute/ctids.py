@@ -12,6 +12,7 @@ from typing import Any
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import Limit, column_of, ctid_column, table_finder
 from shardforge.sql.execute.expressions import Layout, compile_expression
 from shardforge.sql.execute.searches import operands_of
@@ -22,11 +23,11 @@ from shardforge.sql.types.tid import NUMBER_MAX
 
 
 class CtidSpans:
-    """Finds the spans for ctids of one table. The table's `ctid_column`, if any, must determine a row's entire key."""
+    """Finds the spans for ctids of one table. The table's `ctid_column`, if any, must be the entire key of `index`."""
 
-    def __init__(self, table: Table, search: Search, layout: Layout) -> None:
+    def __init__(self, table: Table, index: Index, search: Search, layout: Layout) -> None:
         self._search, self._value = search, compile_expression(search.value, layout)
-        space = self._space = space_of(table, table.indexes[0])
+        space = self._space = space_of(table, index)
         self._table_of = table_finder([table])
         number = ctid_column(table)
         self._is_numbered = number is not None
@@ -49,6 +50,8 @@ class CtidSpans:
                 may_be_digest |= ctid.key is None
                 if self._is_numbered:
                     keys.append(self._space.unique_key((ctid.number,), (ctid.number,)))
+            elif not self._space.index.primary:  # a row key cannot be looked up among the entries
+                may_be_digest = True
             elif self._table_of(ctid.key) is not None:  # the ctid may come from another table
                 keys.append(ctid.key)
         return [(key, key + b"\x00") for key in keys] + (self._digest_spans if may_be_digest else [])

@@ -353,7 +353,7 @@ def _of_table(catalog: CatalogSnapshot, table: Table) -> Iterator[Edge]:
 def unique_indexes(table: Table, columns: Iterable[int]) -> list[Index]:
     """The indexes that can support a foreign key to these columns."""
     wanted = sorted(columns)
-    usable = (one for one in table.indexes if one.unique and one.predicate is None and not one.state.endswith("_only"))
+    usable = (one for one in table.indexes if one.is_unique_key and not one.state.endswith("_only"))
     return [index for index in usable if sorted(part.column_id for part in index.columns) == wanted]
 
 

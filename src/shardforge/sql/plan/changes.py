@@ -309,7 +309,9 @@ class ChangePlanner:
     def _referencing(self, table: Table) -> list[Referencing]:
         """Return the foreign keys that reference a table or its partition ancestors, in creation order."""
         found = []
-        ancestor, names = table, {column.id: column.id for column in table.columns}
+        names = {column.id: column.id for column in table.columns}
+        stored = self._catalog.table_by_id(table.id) if is_whole(table) else None  # a whole table lacks the indexes
+        ancestor = stored or table
         while True:
             for source, key in () if table.foreign_keys_off else self._keys_to(ancestor):
                 own = replace_struct(key, target=table.id, target_columns=tuple(names[a] for a in key.target_columns))
@@ -368,6 +370,6 @@ def _unique_index(target: Table, key: ForeignKey) -> Index:
     found = [
         index
         for index in target.indexes
-        if index.unique and index.predicate is None and {part.column_id for part in index.columns} == key_columns
+        if index.is_unique_key and {part.column_id for part in index.columns} == key_columns
     ]
     return min(found, key=lambda index: (any(part.collation for part in index.columns), index.state != "public"))

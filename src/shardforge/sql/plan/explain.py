@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from shardforge.sql.bind import tree
+from shardforge.sql.catalog.indexes import shown_index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import Estimates
@@ -170,10 +171,11 @@ class _Explainer:
         if access.whole and access.index.primary and not (node.ordered or access.shard):
             return f"Seq Scan on {name}"
         backward = " Backward" if access.reverse else ""
-        if access.index.primary and not access.index.name:
+        index = shown_index(node.table.indexes, access.index)
+        if not index.name:
             return f"Key Scan{backward} on {name}"
         word = "Index Only Scan" if node.index_only else "Index Get" if access.point else "Index Scan"
-        return f"{word}{backward} using {access.index.name} on {name}"
+        return f"{word}{backward} using {index.name} on {name}"
 
     # ---- details ---------------------------------------------------------------------------------
 
@@ -182,7 +184,8 @@ class _Explainer:
         match node:
             case nodes.TableScan(access=access, condition=condition):
                 if access.arms:
-                    yield f"Indexes: {', '.join(dict.fromkeys(arm.index.name for arm in access.arms))}"
+                    names = (shown_index(node.table.indexes, arm.index).name for arm in access.arms)
+                    yield f"Indexes: {', '.join(dict.fromkeys(names))}"
                 if index_conditions := access.asked:
                     yield f"Index Cond: {text.conjunction(index_conditions)}"
                 if access.within is not None:

@@ -34,7 +34,9 @@ def _may_change_keys(table: Table, assigned: set[str], catalog: CatalogSnapshot,
     if any(trigger.row and trigger.timing == "b" for trigger in table.triggers):
         return True
     changed = {column.id for column in table.columns if column.name in assigned or column.generated}
-    if any(part.column_id in changed for index in table.indexes if index.unique for part in index.columns):
+    if any(
+        part.column_id in changed for index in table.indexes if index.unique and index.name for part in index.columns
+    ):
         return True
     if table.partitioning is None:
         return False

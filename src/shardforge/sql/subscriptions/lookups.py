@@ -42,7 +42,7 @@ class Lookup(NamedTuple):
 def key_positions(table: Table, sent: Sequence[int]) -> list[int]:
     """Return the positions in `sent` of a unique key's columns, or [] if no key is replicated in full."""
     usable = {column.id for column in table.columns if column.not_null}.intersection(sent)
-    for index in filter(None, (identity_index(table), *table.indexes)):
+    for index in filter(None, (identity_index(table), *[one for one in table.indexes if one.name])):
         wanted = {part.column_id for part in index.columns}
         if (index.unique or index.primary) and index.predicate is None and _can_find_rows(index) and wanted <= usable:
             return [position for position, attnum in enumerate(sent) if attnum in wanted]

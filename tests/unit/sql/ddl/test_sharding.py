@@ -125,7 +125,6 @@ async def test_what_is_rolled_back_moves_nothing(session: Session) -> None:
 @pytest.mark.parametrize(
     ("statement", "sqlstate", "message"),
     [
-        ("t SET (shard_key = 'note')", "42P16", 'shard_key column "note" must be part of the primary key'),
         ("t SET (shard_key = 'none')", "42703", 'column "none" named in shard_key does not exist'),
         ("t SET (shard_key = 'id, id')", "42701", "a column appears twice in shard_key"),
         ("t SET (shard_key = 'id', sharding = 'hash')", "22023", '"shard_key" and "sharding" cannot be given together'),

@@ -51,11 +51,10 @@ async def test_a_table_without_primary_key_has_a_hidden_row_number(bench: Bench)
     assert table.indexes[0].name == ""
 
 
-async def test_a_shard_key_places_rows_and_must_be_in_the_primary_key(bench: Bench):
+async def test_a_shard_key_places_rows(bench: Bench):
     await bench.run("CREATE TABLE o (w int, id int, PRIMARY KEY (w, id)) WITH (shard_key = 'w', fillfactor = 90)")
     table = table_of(bench, "o")
     assert (table.sharding.kind, table.sharding.shard_key) == ("colocated", (1,))
-    assert (await bench.fails("CREATE TABLE p (w int, id int PRIMARY KEY) WITH (shard_key='w')"))[0] == "42P16"
     assert (await bench.fails("CREATE TABLE p (w int) WITH (sharding = 'round')"))[0] == "22023"
     assert (await bench.fails("CREATE TABLE p (w int) WITH (nonsense = 1)"))[:2] == (
         "22023",

@@ -25,7 +25,7 @@ HARMLESS = {
     Column: "id name typmod not_null default identity hidden missing collation virtual not_null_constraint semantics",
     Index: "id name number unique primary constraint constraint_oid include options comment initially_deferred"
     " declared_primary nulls_not_distinct parent replica_identity clustered computed_by scattered"
-    " semantics is_twin",
+    " semantics is_twin extended",
 }
 """The fields that all shortcuts heed, or that matter only together with one of the features."""
 

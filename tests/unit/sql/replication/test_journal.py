@@ -229,3 +229,13 @@ async def test_partitions_that_change_their_layout_send_each_change_once(monkeyp
         ):
             await made.run(sql)
         assert [sorted(one.split(", ")) for one in await made.told()] == [["I 1 a", "I 11 b"], ["U 11 d", "U 2 d"]]
+
+
+async def test_a_row_that_changes_its_shard_key_is_one_update_by_its_primary_key():
+    async with source(f"{TABLE} WITH (shard_key = 'n')") as made:
+        await made.run("INSERT INTO t VALUES (1, 'a', 1)")
+        for tenant in (2, 1, "NULL"):
+            await made.run(f"UPDATE t SET n = {tenant}")
+        await made.run("DELETE FROM t; INSERT INTO t VALUES (1, 'b', 2)")
+        await made.run("UPDATE t SET n = 1; UPDATE t SET n = 2, v = 'c'")
+        assert await made.told() == ["I 1 a", *["U 1 a"] * 3, "D [1], I 1 b", "U 1 b, U 1 c"]

@@ -150,3 +150,15 @@ async def test_a_change_that_has_waited_for_ddl_is_read_by_the_new_type():
         await eventually(lambda: both.copy.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"), 1)
         await both.copy.execute("COMMIT")
         await both.same("t")
+
+
+@pytest.mark.parametrize("identity", ["DEFAULT", "FULL"])
+async def test_rows_move_between_tenants_at_both_ends(identity):
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, tenant int) WITH (shard_key = 'tenant')")
+        await both.source.execute(f"ALTER TABLE t REPLICA IDENTITY {identity}; INSERT INTO t VALUES (1, 1), (2, 2)")
+        await both.subscribe()
+        for change in ("tenant = 3 - tenant", "tenant = NULL WHERE id = 1", "id = 3 - id, tenant = 5"):
+            await both.source.execute(f"UPDATE t SET {change}")
+        await both.caught_up()
+        await both.same("t")

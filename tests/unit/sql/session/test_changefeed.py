@@ -17,7 +17,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.sql.session.session import Session
 from shardforge.storage.damage import DamageError
 from shardforge.storage.memory import MemoryEngine
-from shardforge.txn.feeds import change_watcher
+from shardforge.txn.feeds import change_watcher, feed
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, open_feeds, run, running_node, session_of
 from tests.refusals import fails_with
@@ -266,3 +266,26 @@ async def test_a_cursor_from_before_a_new_definition_is_refused(node: Node, sess
     await run(session, "ALTER TABLE t ADD COLUMN w int")
     with fails_with("0A000"):
         await everything(node, since)
+
+
+@given_by(play, shards=4, table="WITH (shard_key = 'v')")
+async def test_a_row_that_changes_its_shard_key_is_one_update(node: Node, session: Session) -> None:
+    count = 2 * feed.BATCH  # so that the old and the new key of a row are in different batches
+    await run(session, f"INSERT INTO t SELECT i, 1 FROM generate_series(1, {count}) i")
+    since = await now(node)
+    for statement in (
+        "BEGIN",
+        "DELETE FROM t WHERE id = 1",
+        "UPDATE t SET v = 2",
+        "INSERT INTO t VALUES (0, 1)",
+        "COMMIT",
+    ):
+        await run(session, statement)
+    await run(session, "UPDATE t SET v = NULL WHERE id = 2")
+    *together, last = [event[1:] for event in await everything(node, since) if event.kind != "resolved"]
+    assert sorted(together, key=lambda event: (event[1] or event[2])["id"]) == [
+        ("insert", None, {"id": 0, "v": 1}),
+        ("delete", {"id": 1, "v": 1}, None),
+        *[("update", {"id": i, "v": 1}, {"id": i, "v": 2}) for i in range(2, count + 1)],
+    ]
+    assert last == ("update", {"id": 2, "v": 2}, {"id": 2, "v": None})

@@ -17,6 +17,7 @@ from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import BoolOp, Call, Const, Expression, OutputColumn
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import identifying_index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
@@ -70,7 +71,7 @@ def _key(table: Table) -> list[str]:
     if table.inheritance is not None and table.inheritance.children:  # a child can duplicate its parent's keys
         return ["tableoid", "ctid"]
     names = {column.id: column.name for column in table.columns if not column.hidden}
-    parts = [names.get(part.column_id, "") for part in table.indexes[0].columns]
+    parts = [names.get(part.column_id, "") for part in identifying_index(table.indexes).columns]
     return parts if all(parts) else ["tableoid", "ctid"]
 
 

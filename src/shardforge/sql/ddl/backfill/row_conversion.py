@@ -18,6 +18,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import identifying_index
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
@@ -73,8 +74,7 @@ class RowConverter:
         self._runs_owners_code = ddl.owner != new.owner and (bool(checks) or any(one.texts for one in new.indexes))
         self._context = ddl.ctx.execution
         self._functions = [column or _no_value for column in columns]
-        self._key_positions = [rows.position[attnum] for attnum in rows.key_columns]
-        used = {*self._key_positions, *(rows.position[a] for a in rows.primary.shard_key)}
+        used = {rows.position[attnum] for attnum in (*rows.key_columns, *rows.primary.shard_key)}
         self._key_functions = [
             function if position in used else _no_value for position, function in enumerate(self._functions)
         ]
@@ -125,8 +125,9 @@ class RowConverter:
     def duplicate(self, index: IndexWriter | None, row: Row) -> QueryError:
         """Build the error for a duplicate key in `index`, or in the primary index if that is None."""
         if index is None:
-            values = [row[position] for position in self._key_positions]
-            return duplicate(self._ddl, self.new, self.new.indexes[0], values)
+            key = identifying_index(self.new.indexes)
+            values = [row[self.rows.position[part.column_id]] for part in key.columns]
+            return duplicate(self._ddl, self.new, key, values)
         with self._as_owner():
             return duplicate(self._ddl, self.new, index.index, index.values(row, self._context))
 
@@ -203,7 +204,7 @@ async def _find_duplicate_error(ddl: Ddl, conversion: RowConverter, reading: Tra
                     return conversion.duplicate(pair.by, row)
                 if pair.unique:
                     seen.add(pair.key)
-    return QueryError(f'could not create unique index "{conversion.new.indexes[0].name}"', "23505")
+    return QueryError(f'could not create unique index "{identifying_index(conversion.new.indexes).name}"', "23505")
 
 
 def copied_columns(old: Table, new: Table) -> list[Evaluate | None]:

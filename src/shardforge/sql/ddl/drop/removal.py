@@ -141,7 +141,7 @@ async def _remove_indexes(ddl: Ddl, tables: dict[int, int]) -> None:
         for oid, table_id in tables.items():
             table = ddl.existing_table(table_id)
             for index in table.indexes:
-                if index.id == oid and index.primary == is_primary:
+                if index.id == oid and index.is_primary_key == is_primary:
                     await drop_key(ddl, table, index)
 
 

@@ -16,7 +16,7 @@ import msgspec
 from shardforge.errors import DatabaseError, internal_error
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
-from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.ddl.backfill.by_rows import Row
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of
@@ -101,7 +101,7 @@ class Subject:
 
     def row(self, key: bytes, row: Row) -> str:
         """Identify a row in a form usable in a WHERE clause: by its primary key, or else by its ctid."""
-        attnums = [part.column_id for part in self.table.indexes[0].columns]
+        attnums = [part.column_id for part in identifying_index(self.table.indexes).columns]
         if ROWID_COLUMN not in attnums:
             return f"row {self.columns(row, attnums)}"
         tid = tid_of(key, row[stored_positions(self.table)[ROWID_COLUMN]])

@@ -55,6 +55,7 @@ from shardforge.sql.ddl.tables.alter_options import sharding_for
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
+from shardforge.sql.ddl.tables.row_keys import with_row_key
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_text_order
 from shardforge.sql.ddl.tables.type_casts import TEXTS, casts_of, gives_equal_value, keeps_stored_form
 from shardforge.sql.ddl.types import column_type
@@ -113,7 +114,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
         new = await ddl.revise(new)
     else:
         key_columns = {*table.sharding.shard_key, *(part.column_id for part in table.indexes[0].columns)}
-        gets_row_id = new.indexes[0].id != table.indexes[0].id
+        gets_row_id = len(new.columns) > len(table.columns)
         if gets_row_id or any(i in key_columns and is_volatile(column.value) for i, column in rewritten.items()):
             # An online rewrite recomputes a row's new key to apply concurrent changes. That is impossible if the key is
             # a newly allocated row number or comes from a volatile expression.
@@ -327,11 +328,7 @@ def _with_new_keys(ddl: Ddl, table: Table, changed: set[int]) -> Table:
         if not changed.isdisjoint(columns_of_index(table, index)):
             check_nondeterministic(ddl, table, index)
             _check_pattern_classes(index)
-    key, *others = table.indexes
-    if not any(part.sort_keys for part in key.columns):
-        return table
-    key = replace(key, number=key.id, primary=False, declared_primary=True)
-    return build.add_rowid(ddl, replace(table, indexes=(*others, key)))
+    return with_row_key(ddl, table) if any(part.sort_keys for part in table.indexes[0].columns) else table
 
 
 def _check_pattern_classes(index: Index) -> None:

@@ -11,8 +11,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Sharding, Table
-from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Check, ForeignKey, Table
+from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import (
@@ -36,6 +36,7 @@ from shardforge.sql.ddl.tables.definition import (
     read_constraint,
 )
 from shardforge.sql.ddl.tables.inheritance import check_descent, with_check_descent
+from shardforge.sql.ddl.tables.row_keys import with_row_key
 from shardforge.sql.ddl.tables.storage_options import read_options
 
 
@@ -109,7 +110,10 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
             return await ddl.revise(table, indexes=indexes)
         table = await remove_index(ddl, table, taken)
     if not build.places_rows(table, wanted):
-        before = table = await ddl.lock_exclusively(table)
+        table = await ddl.lock_exclusively(table)
+        if wanted.primary and build.primary_key(table) is None and ROWID_COLUMN not in dict(table.layouts[-1]):
+            table = await _rekeyed(ddl, table, table)  # the rows are still under a primary key that is being replaced
+        before = table
         table = await build.add_key(ddl, table, wanted)
         for column in table.columns:
             if column.not_null and column not in before.columns:
@@ -143,35 +147,24 @@ def _existing_index(ddl: Ddl, table: Table, definition: KeyDefinition) -> Index:
 
 
 async def _add_primary_key(ddl: Ddl, old: Table, definition: KeyDefinition) -> Table:
-    """Rewrite the table so that its rows are keyed by the primary key instead of the hidden row number."""
+    """Rewrite the table so that its row key contains the new primary key."""
     if build.primary_key(old) is not None:
         raise QueryError(f'multiple primary keys for table "{old.name}" are not allowed', "42P16")
-    bare = replace(old, columns=tuple(c for c in old.columns if not c.hidden), indexes=old.indexes[1:])
-    new = await build.add_key(ddl, bare, definition)
-    new = replace(new, layouts=(build.row_layout(new),))
-    check_shard_key(new, new.sharding)
+    return await _rekeyed(ddl, old, await build.add_key(ddl, old, definition))
+
+
+async def _rekeyed(ddl: Ddl, old: Table, new: Table) -> Table:
+    """Rewrite a table under the row key that its new primary key, or the lack of one, requires."""
+    new = with_row_key(ddl, new)
     return await rewrite(ddl, old, new, copied_columns(old, new))
-
-
-def check_shard_key(table: Table, sharding: Sharding) -> None:
-    """Raise 42P16 unless the primary key contains the shard key, which is part of every row's key."""
-    key = build.storage_key(table)
-    if key is None:
-        return
-    parts = {part.column_id for part in key.columns}
-    for column in table.columns:
-        if column.id in sharding.shard_key and column.id not in parts:
-            raise QueryError(f'shard_key column "{column.name}" must be part of the primary key', "42P16")
 
 
 async def drop_key(ddl: Ddl, table: Table, index: Index) -> Table:
     """Drop a primary key or unique constraint. Rows that lose their primary key are keyed by row number instead."""
-    if not index.primary:
+    if index.id != identifying_index(table.indexes).id:
         return await remove_index(ddl, table, index)
-    bare = replace(table, indexes=table.indexes[1:])
-    new = build.add_rowid(ddl, bare)
-    new = replace(new, layouts=(build.row_layout(new),))
-    return await rewrite(ddl, table, new, copied_columns(table, new))
+    remaining = tuple(one for one in table.indexes if one.id != index.id)
+    return await _rekeyed(ddl, table, replace(table, indexes=remaining))
 
 
 # ---- DROP and VALIDATE ---------------------------------------------------------------------------

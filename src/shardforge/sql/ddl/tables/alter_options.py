@@ -20,9 +20,8 @@ from shardforge.sql.ddl.expressions import refuse_virtual
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.replication.dependents import naming
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.alter_constraints import check_shard_key
+from shardforge.sql.ddl.tables.row_keys import with_row_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
-from shardforge.sql.ddl.tables.text_orders import with_new_row_keys, with_placement
 from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, inherited_layout, own_layout
 from shardforge.sql.types.registry import format_type
@@ -41,22 +40,19 @@ def _check_shard_column(column: Column) -> None:
 
 
 def sharding_for(ddl: Ddl, table: Table, options: dict[str, str]) -> Sharding:
-    """Derive a table's sharding from its options. Raises: 42703, 42701, 22023, 42P16, 42704, 0A000."""
+    """Derive a table's sharding from its options. Raises: 42703, 42701, 22023, 42704, 0A000."""
     by_name = {column.name: column.id for column in build.visible_columns(table)}
     sharding = sharding_of(options, by_name, ddl.store.default_sharding)
     refuse_virtual(table, set(sharding.shard_key), "shard keys")
     for column in table.columns:
         if column.id in sharding.shard_key:
             _check_shard_column(column)
-    check_shard_key(table, sharding)
     return sharding
 
 
 def with_sharding(ddl: Ddl, table: Table, sharding: Sharding) -> Table:
     """The descriptor of a table after its rows and index entries have moved to another layout."""
-    table = replace(table, sharding=sharding)
-    indexes = with_new_row_keys(ddl, table, table.indexes[0]), *table.indexes[1:]
-    return replace(table, indexes=tuple(with_placement(table, index) for index in indexes))
+    return with_row_key(ddl, replace(table, sharding=sharding))
 
 
 def names_layout(command: Node) -> bool:

@@ -35,7 +35,7 @@ from shardforge.sql.ddl.tables import alter_options as options
 from shardforge.sql.ddl.tables import generated_columns, not_null, typed_tables
 from shardforge.sql.ddl.tables.alter_column_type import alter_types, drops_read_by_using
 from shardforge.sql.ddl.tables.alter_locks import lock_mode
-from shardforge.sql.ddl.tables.drop_constraint import drop_constraint
+from shardforge.sql.ddl.tables.drop_constraint import drop_constraint, key_swap, swap_key
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.inherited_changes import add_parent, alter_with_descendants, drop_parent
 from shardforge.sql.ddl.tables.partition_changes import (
@@ -206,6 +206,9 @@ async def _alter(ddl: Ddl, node: Node, *, is_locked: bool = False) -> str:
     # The table gained children during the wait. Retry, so that they are altered too.
     if has_children(table) and not has_children(found):
         raise OutdatedError
+    if (swap := key_swap(table, commands)) is not None:
+        await not_null.store_names(ddl, await swap_key(ddl, table, swap))
+        return tag
     retyped = [command for command in commands if command["subtype"] == "AT_AlterColumnType"]
     late = drops_read_by_using(commands)
     for command in sorted(commands, key=lambda one: (_TYPE_PASS, True) if one in late else (_pass_number(one), False)):
@@ -258,7 +261,9 @@ async def _can_rewrite_online(ddl: Ddl, table: Table, commands: list[Node]) -> b
     """
     retypes = [command["subtype"] == "AT_AlterColumnType" for command in commands]
     first = min(commands, key=_pass_number)
-    if first["subtype"] not in (_REWRITING if len(commands) == 1 else ("AT_AlterColumnType",)):
+    rewrites_first = first["subtype"] in (_REWRITING if len(commands) == 1 else ("AT_AlterColumnType",))
+    swap = key_swap(table, commands)
+    if not rewrites_first and (swap is None or swap.cascades):
         return False
     tree = list(with_partitions(ddl.catalog, table)) if all(retypes) or options.names_layout(first) else [table]
     if not _can_commit_separately(ddl) or not all(_is_open_to_writers(ddl, one) for one in tree):

@@ -27,7 +27,7 @@ from shardforge.sql.ddl.indexes.statistics import copy_statistics
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
 from shardforge.sql.ddl.tables import partitions
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.alter_options import sharding_for
+from shardforge.sql.ddl.tables.alter_options import sharding_for, with_sharding
 from shardforge.sql.ddl.tables.default_shard_keys import default_layout
 from shardforge.sql.ddl.tables.definition import (
     ColumnDefinition,
@@ -45,7 +45,7 @@ from shardforge.sql.ddl.tables.partition_keys import check_indexes
 from shardforge.sql.ddl.tables.partition_rules import check_persistence
 from shardforge.sql.ddl.tables.self_references import finding
 from shardforge.sql.ddl.tables.storage_options import kept, read_options
-from shardforge.sql.ddl.tables.text_orders import first_text_order, with_placement, with_text_order
+from shardforge.sql.ddl.tables.text_orders import first_text_order, with_text_order
 from shardforge.sql.ddl.tables.typed_tables import table_type
 from shardforge.sql.ddl.tablespaces import DEFAULT_TABLESPACE, check_tablespace
 from shardforge.sql.ddl.types import require_storable, require_usage
@@ -211,11 +211,7 @@ async def _build(
         layout = options
     elif layout is None:
         layout = default_layout(ddl, schema, table)
-    table = replace(table, sharding=sharding_for(ddl, table, layout))
-    table = replace(table, indexes=tuple(with_placement(table, index) for index in table.indexes))
-    if build.storage_key(table) is None:
-        table = build.add_rowid(ddl, table)
-    table = replace(table, layouts=(build.row_layout(table),))
+    table = with_sharding(ddl, table, sharding_for(ddl, table, layout))
     for foreign_key in definition.foreign_keys:
         table = await build.add_foreign_key(ddl, table, foreign_key, extras)
     return table, extras

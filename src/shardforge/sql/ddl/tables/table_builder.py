@@ -20,7 +20,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import is_nondeterministic
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, ROWID_NAME, Check, Column, ForeignKey, Sequence, Table
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Sequence, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import default_class
@@ -40,7 +40,6 @@ from shardforge.sql.ddl.tables.self_references import finding
 from shardforge.sql.ddl.tables.text_orders import (
     check_nondeterministic,
     new_semantics,
-    with_key_revision,
     with_order,
     with_text_order,
 )
@@ -50,8 +49,6 @@ from shardforge.sql.stored.chosen_names import object_names
 from shardforge.sql.stored.expressions import next_value_of
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
-
-INT8 = 20
 
 
 @dataclass(slots=True)
@@ -86,12 +83,6 @@ def existing_column(table: Table, name: str) -> Column:
 def primary_key(table: Table) -> Index | None:
     """The index of the table's PRIMARY KEY, if it has one."""
     return next((index for index in table.indexes if index.is_primary_key), None)
-
-
-def storage_key(table: Table) -> Index | None:
-    """The primary key under which rows are stored, or None if they are keyed by a hidden row number."""
-    key = primary_key(table)
-    return key if key is not None and key.primary else None
 
 
 def public_indexes(table: Table) -> list[Index]:
@@ -246,18 +237,8 @@ def _explicit_sequence_name(ddl: Ddl, table: Table, options: list[Node], taken: 
 # ---- keys ----------------------------------------------------------------------------------------
 
 
-def add_rowid(ddl: Ddl, table: Table) -> Table:
-    """Add the hidden row number that keys the rows in the absence of a primary key."""
-    column = Column(ROWID_COLUMN, ROWID_NAME, INT8, not_null=True, hidden=True)
-    types = {c.id: c.type_oid for c in table.columns}
-    parts = [with_key_revision(ddl, IndexColumn(i, type_oid=types[i])) for i in table.sharding.shard_key]
-    parts.append(IndexColumn(ROWID_COLUMN, type_oid=INT8))
-    index = Index(TableId(0), "", 1, tuple(parts), unique=True, primary=True)
-    return replace(table, columns=(*table.columns, column), indexes=(index, *table.indexes))
-
-
 async def add_key(ddl: Ddl, table: Table, definition: KeyDefinition, *, state: str = "public") -> Table:
-    """Add the index of a PRIMARY KEY or UNIQUE constraint. The index that holds the rows comes first.
+    """Add the index of a PRIMARY KEY or UNIQUE constraint. If `places_rows`, `row_keys.with_row_key` must follow.
 
     Raises: 42P16 for a second primary key, 42703 for an unknown column, 42701 for a repeated column.
     """
@@ -296,32 +277,28 @@ async def add_key(ddl: Ddl, table: Table, definition: KeyDefinition, *, state: s
             _check_key_not_null(table, column)
             table = replace_column(table, replace(column, not_null=True))
     oid = TableId(await ddl.new_oid())
-    stores_rows = places_rows(table, definition)
     index = Index(
         id=oid,
         name=name,
-        number=1 if stores_rows else oid,
+        number=oid,
         columns=tuple(with_order(ddl, table, IndexColumn(c.id, type_oid=c.type_oid)) for c in columns),
         unique=not definition.deferrable,
-        primary=stores_rows,
         constraint=True,
         constraint_oid=await ddl.new_oid(),
         include=include,
         state=state,
         deferrable=definition.deferrable,
         initially_deferred=definition.initially_deferred,
-        declared_primary=definition.primary and not stores_rows,
+        declared_primary=definition.primary,
         nulls_not_distinct=definition.nulls_not_distinct,
     )
     check_nondeterministic(ddl, table, index)
     check_unique(table, index)
-    if stores_rows:
-        return replace(table, indexes=(index, *table.indexes))
     return with_index(table, index)
 
 
 def places_rows(table: Table, definition: KeyDefinition) -> bool:
-    """Whether rows will be stored under this key.
+    """Whether this key will be part of the row key.
 
     If a primary key is deferrable or has a nondeterministic collation, rows keep their hidden row numbers instead.
     """
@@ -574,8 +551,7 @@ def _target_columns(ddl: Ddl, target: Table, definition: ForeignKeyDefinition) -
     for index in target.indexes:
         plain = all(part.column_id and part.expression is None for part in index.columns)
         if (
-            index.unique
-            and index.predicate is None
+            index.is_unique_key
             and plain
             and is_valid(ddl.catalog, target, index)
             and sorted(part.column_id for part in index.columns) == ids

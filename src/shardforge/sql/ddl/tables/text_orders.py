@@ -137,9 +137,11 @@ def expression_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
 
 def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
     """Return an index with the fields that describe its entries set as for a fresh build on this node."""
-    if not index.name:
+    if not index.name and not index.extended:
         return with_new_row_keys(ddl, table, index)
     columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
+    if index.extended:
+        return replace(index, columns=columns)
     columns = _with_layout(ddl, table, replace(index, columns=columns))
     fresh = with_placement(
         table, replace(index, columns=columns, computed_by=None, semantics=new_semantics(ddl, table, index))

@@ -181,7 +181,8 @@ class Incoming:
         child, key, deleted = self.child, self.key, lost[0].replacement is None
         columns = frozenset(key.delete_columns if deleted and key.delete_columns else key.columns)
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
-        strength = LockStrength.UPDATE if isinstance(modifier, Deleter) else child.strength_for(columns)
+        leaves_key = isinstance(modifier, Deleter) or child.may_move(columns)
+        strength = LockStrength.UPDATE if leaves_key else child.strength_for(columns)
         if isinstance(modifier, Deleter):
             await run.exec.session.audit_use("delete", (Need("r", child.table.id, "d"),))
         else:

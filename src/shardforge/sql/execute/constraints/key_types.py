@@ -99,6 +99,7 @@ def _older_citexts(target: Table, key: ForeignKey) -> set[int]:
         part.column_id
         for index in stored_indexes(target)
         if index.unique
+        and index.name
         and index.state == "public"
         and {one.column_id for one in index.columns} == {*key.target_columns}
         for part in index.columns

@@ -21,6 +21,7 @@ from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter
+from shardforge.sql.execute.operators.shared_keys import share_keys
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.types.collation.values import keys_in
@@ -66,7 +67,11 @@ class ReferringRows:
         changed = False
         for batch in portions(candidates, BATCH_ROWS):
             referring: list[Found] = []
-            for lock in each(await run.transaction.lock(batch, strength, WaitPolicy.FOUND)):
+            if strength is LockStrength.KEY_SHARE:
+                held = await share_keys(batch, WaitPolicy.FOUND, [self._writer.table], run)
+            else:
+                held = await run.transaction.lock(batch, strength, WaitPolicy.FOUND)
+            for lock in each(held):
                 changed = changed or lock.changed
                 if lock.value is not None and not changed:
                     row = self._writer.decode(lock.value)
@@ -132,12 +137,11 @@ class ReferringRows:
 
 
 def _index_on(source: Table, key: ForeignKey) -> Index | None:
-    """Return an index whose leading columns are the foreign key's, in any order."""
+    """Return an index whose leading columns are the foreign key's, in any order, and that needs no other shard key."""
     key_columns = set(key.columns)
-    shard = set(source.sharding.shard_key)
     for index in source.indexes:
         leading = {part.column_id for part in index.columns[: len(key_columns)]}
         usable = index.state == "public" and index.predicate is None and not is_inverted(index) and index.is_usable
-        if usable and leading == key_columns and shard <= key_columns:
+        if usable and leading == key_columns and key_columns.issuperset(space_of(source, index).shard_key):
             return index
     return None

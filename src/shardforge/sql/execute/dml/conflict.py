@@ -24,6 +24,7 @@ from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.insert_locks import InsertLocks, ProposalsAhead
+from shardforge.sql.execute.dml.key_locks import lock_without_waiting
 from shardforge.sql.execute.dml.modifiers import Inserter, Tests, Updater
 from shardforge.sql.execute.dml.partitions import Partition, PartitionedTarget
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
@@ -59,14 +60,18 @@ class _Arbiters:
         self._target = target = named if partition is None else partition.target
         self.strength = LockStrength.KEY_SHARE
         """The lock strength for a conflicting row. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
+        self.may_move = False
+        """Whether the update can move a row to another row key, which needs a stronger lock than `strength`."""
         if clause.assignments is not None:
             assigned = frozenset(dict(clause.assignments))
-            self.strength = target.strength_for(assigned if partition is None else partition.columns(assigned))
+            assigned = assigned if partition is None else partition.columns(assigned)
+            self.strength, self.may_move = target.strength_for(assigned), target.may_move(assigned)
         self._row_wish, self._entry_wish = proposal(self.strength), proposal(self.strength, is_entry=True)
         own: dict[int, Index] = {
             index.id: index if partition is None else _partition_index(index, partition) for index in clause.arbiters
         }
-        indexes = list(own.values()) or [one for one in target.table.indexes if one.admits_once or one.exclusion]
+        declared = [one for one in target.table.indexes if not one.extended]
+        indexes = list(own.values()) or [one for one in declared if one.admits_once or one.exclusion]
         self._deferrable = next((index for index in indexes if index.deferrable), None)
         if self._deferrable is not None:  # PostgreSQL fails only when it reaches this index
             indexes = indexes[: indexes.index(self._deferrable)]
@@ -279,19 +284,49 @@ class Conflict:
         for offset, (row, arbiters, row_proposal) in enumerate(zip(each(rows), found, wanted, strict=True)):
             if not run.exec.coordinator.is_alone:
                 await ahead.reach(offset, run)
-            is_new, existing = await arbiters.admit(row, row_proposal, run)
+            resolve = self._resolve_movable if arbiters.may_move and self.runs_through else self._resolve
+            is_new, change = await resolve(arbiters, row, row_proposal, touched, run)
             if is_new:
                 arbiters.refuse_deferrable()
                 touched.update(await self._inserter.store([row], run, numbered=self._numbered))
                 results.append((offset, row, None))
-            elif updater is not None and existing is not None:
-                if existing in touched or existing in (run.written or ()):
-                    raise _affected_twice()
-                old, updated = await self._update(updater, arbiters, existing, row, run)
-                if updated is not None:
-                    touched.add(arbiters.row_key(updated))
-                    results.append((offset, updated, old))
+            elif updater is not None and change is not None and (updated := await updater.one(change, run)) is not None:
+                touched.add(arbiters.row_key(updated))
+                results.append((offset, updated, change.old))
         return results
+
+    async def _resolve(
+        self, arbiters: _Arbiters, row: Row, keys: Proposal, touched: KeySet, run: Run
+    ) -> tuple[bool, Changed | None]:
+        """Return whether a proposed row is new, and otherwise the update of the locked conflicting row, if any."""
+        is_new, existing = await arbiters.admit(row, keys, run)
+        if self.updater is None or existing is None:
+            return is_new, None
+        if existing in touched or existing in (run.written or ()):
+            raise _affected_twice()
+        return False, await self._change_of(arbiters, existing, row, run)
+
+    async def _resolve_movable(
+        self, arbiters: _Arbiters, row: Row, keys: Proposal, touched: KeySet, run: Run
+    ) -> tuple[bool, Changed | None]:
+        """Like `_resolve`, but also take the stronger lock if the update turns out to move the row.
+
+        Before it waits for that lock, it releases the weaker locks on the row and its entries (rule R11). The row may
+        change meanwhile, so it is then resolved again, which requires a clause without side effects.
+        """
+        transaction = run.transaction
+        savepoint = transaction.savepoint()
+        try:
+            while True:
+                is_new, change = await self._resolve(arbiters, row, keys, touched, run)
+                if change is None or arbiters.row_key(change.new or ()) == change.key:
+                    return is_new, change
+                if (await lock_without_waiting(transaction, change.key, WaitPolicy.LEAVING)).granted:
+                    return False, change
+                await transaction.rollback_to(savepoint)
+                await transaction.lock([change.key], LockStrength.UPDATE, WaitPolicy.FOUND)
+        finally:
+            transaction.release(savepoint)
 
     async def _upsert_batch(
         self, rows: Sequence[Row], wanted: Sequence[Proposal], touched: KeySet, run: Run
@@ -376,10 +411,8 @@ class Conflict:
             values[position] = value
         return tuple(values)
 
-    async def _update(
-        self, updater: Updater, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run
-    ) -> tuple[Row, Row | None]:
-        """Update a conflicting row. Return its old version, and its new one if it was updated."""
+    async def _change_of(self, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run) -> Changed | None:
+        """Compute the update of a conflicting row. Returns None if the row fails the WHERE clause."""
         assert self._values is not None, "it is DO UPDATE"
         [held] = await run.transaction.lock([key], LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
         if held.value is None:
@@ -394,11 +427,11 @@ class Conflict:
         if self._where is not None:
             [(passes,)] = await self._where.of(combined, run)
             if passes is not True:
-                return old, None
+                return None
         if self._conflict_row_tests is not None:
             await self._conflict_row_tests.check(combined, run)
         [assigned] = await self._values.of(combined, run)
-        return old, await updater.one(Changed(key, old, self._assign(old, assigned)), run)
+        return Changed(key, old, self._assign(old, assigned))
 
 
 def _affected_twice() -> QueryError:

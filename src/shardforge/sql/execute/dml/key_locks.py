@@ -127,7 +127,7 @@ async def _lock_row_by_row(changes: Sequence[KeyChange], first: FirstLocks, tran
             if key in own_intents:
                 locked = Locked(key, granted=True, value=own_intents[key], changed=False)
             else:
-                locked = await _lock_without_waiting(transaction, key, policy)
+                locked = await lock_without_waiting(transaction, key, policy)
             released = None if locked.granted else first.give_back(transaction, row, keep_locked)
             if released is not None:
                 wait_policy = WaitPolicy.FOUND if key == row and row in released else policy
@@ -143,7 +143,8 @@ async def _lock_row_by_row(changes: Sequence[KeyChange], first: FirstLocks, tran
     return None
 
 
-async def _lock_without_waiting(transaction: Transaction, key: bytes, policy: WaitPolicy) -> Locked:
+async def lock_without_waiting(transaction: Transaction, key: bytes, policy: WaitPolicy) -> Locked:
+    """Lock a key exclusively. The result is not granted if another transaction holds the key."""
     locked = try_lock_row(transaction, key, LockStrength.UPDATE, policy)
     return locked or await lock_via_leader(transaction, key, LockStrength.UPDATE, policy, may_wait=False)
 

@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -44,6 +44,7 @@ class RowWrites:
     def __init__(self, rows: list[bytes]) -> None:
         """`rows` is the initial list of keys to lock (`unique`): the row keys, or nothing if those need no lock."""
         self.unique = rows
+        self._row_count = len(rows)
         self.places = list(range(len(rows)))
         """The position of the row that each unique key belongs to."""
         self.writes: list[tuple[bytes, bytes | None]] = []
@@ -55,10 +56,13 @@ class RowWrites:
             self.unique.append(entry.key)
             self.places.append(place)
 
-    def sort_by_rows(self) -> None:
+    def sort_by_rows(self, *, row_keys_last: bool) -> None:
         """Put the unique keys in the order in which PostgreSQL would wait for them."""
         places, unique = self.places, self.unique
-        self.places = sorted(places)
+        if row_keys_last:
+            count = self._row_count
+            places, unique = places[count:] + places[:count], unique[count:] + unique[:count]
+        self.places, self.unique = sorted(places), unique
         if self.places != places:
             self.unique = [unique[at] for at in sorted(range(len(places)), key=places.__getitem__)]
 
@@ -82,6 +86,14 @@ def ctid_function(table: Table) -> Callable[[bytes, bytes, int | None], Tid]:
 
 def _ctid(key: bytes, number: int | None, timestamp: int | None) -> Tid:
     return tid_of(key, number) if timestamp is None else DatedTid(key, number, timestamp)
+
+
+def identity_function(table: Table) -> Callable[[bytes], bytes]:
+    """Return a function from a stored row to the key of its entry in the PRIMARY KEY that the row key extends."""
+    index, position = identifying_index(table.indexes), stored_positions(table)
+    decode, encode = row_codec(table).decode, space_of(table, index).unique_key
+    pick = picker([position[part.column_id] for part in index.columns])
+    return lambda stored: encode(pick(decode(stored)), ())
 
 
 class IndexWriter:
@@ -324,6 +336,8 @@ class RowWriter:
         primary = table.indexes[0]
         self.primary = space_of(table, primary)
         self.key_columns = tuple(part.column_id for part in primary.columns)
+        self.is_extended: bool = primary.extended
+        """Whether the row key extends the PRIMARY KEY. A new row key is then locked after the row's new entries."""
         self.row_key = self._row_key()
         """Computes the key of a stored row."""
         self.indexes = tuple(

@@ -3,6 +3,9 @@
 All locks of a batch are taken together, before its writes. They cover the rows to modify, new row keys, and every
 unique index key that is added or removed, so that two transactions never hold the same key. Entries of other indexes
 need no lock, because the row lock protects them. Neither does a new row whose key is a generated row number.
+
+A row key that extends the PRIMARY KEY is locked for a new row only after that key's entry. So all writers of one
+primary key wait at the same lock, whichever shard key they give the row.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.effects import FORCES_ROW_BY_ROW
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.descriptors import Trigger
-from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
 from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys
@@ -145,7 +148,7 @@ class Target:
         """
         if not new.unique:
             return
-        new.sort_by_rows()
+        new.sort_by_rows(row_keys_last=self.writer.is_extended)
         distinct = _before_first_duplicate(new.unique)
         occupied = await run.transaction.lock_new(distinct)
         at = len(distinct) if occupied is None else distinct.index(occupied)
@@ -161,7 +164,7 @@ class Target:
         for index in self.writer.indexes:
             if any(entry.key == key for entry in index.entries(row, run)):
                 return index.index
-        return self.table.indexes[0]
+        return identifying_index(self.table.indexes)
 
     # ---- changing --------------------------------------------------------------------------------
 
@@ -177,10 +180,19 @@ class Target:
         return found
 
     def strength_for(self, assigned: frozenset[int]) -> LockStrength:
-        """Return the lock strength for updating these columns, before it is known whether their values change."""
+        """Return the lock strength for updating these columns, before it is known whether their values change.
+
+        A shard key that extends the PRIMARY KEY does not count. Applications assign it with all other columns, and
+        would otherwise wait for every foreign key check.
+        """
         named = self.affected(assigned).named
-        keys = [self.writer.key_columns, *[one.columns for one in self.writer.indexes if one.is_referable]]
+        own = [part.column_id for part in identifying_index(self.table.indexes).columns]
+        keys = [own, *[one.columns for one in self.writer.indexes if one.is_referable]]
         return LockStrength.NO_KEY_UPDATE if all(map(named.isdisjoint, keys)) else LockStrength.FOR_UPDATE
+
+    def may_move(self, assigned: frozenset[int]) -> bool:
+        """Whether assigning these columns can move a row to another row key although its PRIMARY KEY stays the same."""
+        return self.writer.is_extended and not self.affected(assigned).named.isdisjoint(self.writer.primary.shard_key)
 
     def leaves_partition(self, change: Changed, ctx: Any) -> bool:
         """Whether an updated row no longer belongs in its current partition."""
@@ -335,7 +347,8 @@ class Target:
             if freed:
                 old += [entry.key for entry in old_keys.entries if entry.unique and entry.key != change.key]
             new: list[bytes] = []
-            for key, is_unique in added if row_key == change.key else [Entry(row_key, unique=True), *added]:
+            own = [] if row_key == change.key else [Entry(row_key, unique=True)]
+            for key, is_unique in added + own if self.writer.is_extended else own + added:
                 if not is_unique:
                     continue
                 if key in owners:

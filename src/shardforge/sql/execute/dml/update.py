@@ -91,16 +91,19 @@ class Update(_OfLockedRows):
             )
         )
         assigned, fast_paths = self.updater.assigned, compiler.fast_paths
-        features = self.target.features_of_update(assigned) | present((Feature.ROW_TESTS, tests != NO_TESTS))
+        row_tests = present((Feature.ROW_TESTS, tests != NO_TESTS))
+        features = self.target.features_of_update(assigned) | row_tests
         self._in_portions = (
             self._returning is None
             and UPDATE_IN_PORTIONS.allows(features, fast_paths=fast_paths)
             and updates_independently(node.change, assigned)
         )
         scan = None if may_wait(statement.assignments) else self._source.by_key(self._returning)
-        if scan is not None and UPDATE_BY_KEY.allows(features, fast_paths=fast_paths):
-            indexes = self.target.indexes_of_update(assigned)
-            update = update_function(statement, scan.node, self.target, has_entries=bool(indexes))
+        kept = assigned.intersection(writer.primary.shard_key)  # ORMs assign the shard key, but rarely change it
+        by_key = self.target.features_of_update(assigned - kept) | row_tests if kept else features
+        if scan is not None and UPDATE_BY_KEY.allows(by_key, fast_paths=fast_paths):
+            indexes = self.target.indexes_of_update(assigned - kept)
+            update = update_function(statement, scan.node, self.target, kept, has_entries=bool(indexes))
             self.one_row = UpdateByKey(scan, self.target, indexes, update)
         if scan is not None and scan.filter is None and LOCK_BEFORE_SNAPSHOT.allows(features, fast_paths=fast_paths):
             self.only_row = scan.access, self.updater.strength

@@ -175,7 +175,7 @@ class ChangeByKey(OneRow):
 
 
 class UpdateByKey(ChangeByKey):
-    """An UPDATE that does not change the row's key."""
+    """An UPDATE that does not change the row's key. It declines if an assigned shard key gets another value."""
 
     __slots__ = ("_update",)
 
@@ -228,7 +228,7 @@ class DeleteByKey(ChangeByKey):
 class InsertOne(OneRow):
     """An INSERT of a single VALUES row."""
 
-    __slots__ = ("_encode", "_hashed", "_insert", "_returning", "_row_key", "_rules", "_storage_id")
+    __slots__ = ("_encode", "_hashed", "_insert", "_is_extended", "_returning", "_row_key", "_rules", "_storage_id")
 
     def __init__(self, insert: Generated, numbered: int | None, target: Target, returning: Function | None) -> None:
         """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by the VALUES row.
@@ -240,6 +240,7 @@ class InsertOne(OneRow):
         self._returning = returning
         self._storage_id = numbered
         self._hashed = target.table.sharding.kind == "hash"
+        self._is_extended: bool = target.writer.is_extended
         self._rules: RowRules = target.rules
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
@@ -254,10 +255,11 @@ class InsertOne(OneRow):
         source, values = self._insert(number, ctx.params, ctx)
         row = self._rules.completed(values, ctx)
         key = self._row_key(row)
-        if self._is_journal_step(store, key) or (number is None and not store.lock_new_key(key)):
+        is_extended = self._is_extended  # see `dml.target` for the order of the locks
+        if self._is_journal_step(store, key) or (number is None and not is_extended and not store.lock_new_key(key)):
             return None
         writes = self.entries(store, key, None, row, ctx)
-        if writes is None:
+        if writes is None or (is_extended and not store.lock_new_key(key)):
             return None
         returned: Row = () if self._returning is None else self._returning(row + source, ctx)
         store.write(key, self._encode(row), writes, is_locked=number is None)

@@ -27,16 +27,19 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Target
 
 
-def update_function(statement: tree.Update, scan: nodes.TableScan, target: Target, *, has_entries: bool) -> Generated:
+def update_function(
+    statement: tree.Update, scan: nodes.TableScan, target: Target, kept: frozenset[int], *, has_entries: bool
+) -> Generated:
     """Generate a function that returns (patched row, index entry writes, RETURNING row).
 
-    The generated function returns None if the statement must use the general path instead.
+    The generated function returns None if the statement must use the general path instead. That includes a new value in
+    one of the assigned columns `kept`.
     """
     assigned, values = zip(*statement.assignments, strict=True) if statement.assignments else ((), ())
     writer, rules = target.writer, target.rules.of_update(target.affected(frozenset(assigned)).named)
     returned = () if statement.returning is None else statement.returning_expressions
     is_whole = has_entries or rules.looks_at_values
-    used = references(values) | references(returned)
+    used = references(values) | references(returned) | {statement.old[attnum] for attnum in kept}
     unassigned = set(writer.attnums).difference(assigned)
     used.update([statement.old[attnum] for attnum in unassigned if statement.row.get(attnum) in used])
     read = {
@@ -50,6 +53,8 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     layout = {column: offset for offset, column in enumerate(read, len(values))}
     old = {attnum: layout[statement.old[attnum]] for attnum in writer.attnums if statement.old[attnum] in layout}
     new = old | {attnum: offset for offset, attnum in enumerate(assigned)}
+    for attnum in sorted(kept):
+        source.add(f"if {name(_differ)}(row[{old[attnum]}], row[{new[attnum]}]): return None")
     if is_whole:
         source.add(f"new = {name(rules.completed)}({name(picker(list(new.values())))}(row), ctx)")
         if has_entries:
@@ -63,6 +68,11 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
     layout.update({statement.row[attnum]: offset for attnum, offset in new.items() if attnum in statement.row})
     source.add(f"return patched, writes, {ExpressionWriter(source, layout).row(returned)}")
     return source.function()
+
+
+def _differ(old: object, new: object) -> bool:
+    """Whether two values can be told apart. An index expression can distinguish equal ones, such as 0.0 and -0.0."""
+    return old != new or repr(old) != repr(new)
 
 
 def insert_function(values: Sequence[Expression], defaults: Sequence[Expression], order: Sequence[int]) -> Generated:

@@ -21,7 +21,7 @@ from shardforge.sql.bind.effects import CHANGES, summary
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import BatchLimiter, Cursor
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.operators.shared_keys import check_keys_unchanged
+from shardforge.sql.execute.operators.shared_keys import share_unchanged_keys
 from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.first_free import candidates_among, lock_first, may_lock_first
@@ -143,10 +143,9 @@ class LockRows(Operator):
         return decided
 
     async def _take(self, keys: Sequence[bytes], policy: WaitPolicy, run: Run) -> list[Locked]:
-        held = await run.transaction.lock(keys, self._strength, policy)
         if self._strength is LockStrength.KEY_SHARE and run.transaction.isolation is not Isolation.READ_COMMITTED:
-            await check_keys_unchanged(held, self._tables, run)
-        return held
+            return await share_unchanged_keys(keys, policy, self._tables, run)
+        return await run.transaction.lock(keys, self._strength, policy)
 
     async def _lock_nowait(self, rows: list[Row], run: Run) -> None:
         """Lock with NOWAIT, one table at a time, because nothing waits and the error must name the relation."""

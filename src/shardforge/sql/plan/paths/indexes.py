@@ -32,7 +32,7 @@ from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.searches import ctid_searches, searches_of
+from shardforge.sql.plan.paths.searches import ctid_index, ctid_searches, searches_of
 from shardforge.sql.plan.paths.terms import KeyColumns, Term, guard_before, may_fail, terms_of
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types.collation.orders import recorded
@@ -160,7 +160,7 @@ def _index_paths(context: PlanContext, places: KeyColumns, conditions: Sequence[
     guarded = {term.place for term in terms if term.guard is not None}
     for search in islice(ctid_searches(places, conditions, context.estimates), _CTID_SEARCHES_MAX):
         rows = list_size(search.value) if search.many else 1.0
-        access = Access(scan.table.indexes[0], region=(search,), asked=(search.condition,))
+        access = Access(ctid_index(scan.table), region=(search,), asked=(search.condition,))
         yield Path(access, max(rows, 1.0), rows, frozenset((id(search.condition),)))
     for index in scan.table.indexes:
         yield_point()

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from shardforge.encoding.storedtypes import element_of
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import CTID_COLUMNS, ROWID_COLUMN
-from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.descriptors import CTID_COLUMNS, ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn, identifying_index
 from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.catalog.operator_classes import index_layout
 from shardforge.sql.opclasses.base import Distance, Operator, Strategy
@@ -76,6 +76,11 @@ def distances_of(places: KeyColumns, index: Index, call: tree.Call) -> Iterator[
                 yield search, distance
 
 
+def ctid_index(table: Table) -> Index:
+    """The index in which ctids are looked up: the one whose column they are derived from, or else the primary index."""
+    return table.indexes[0] if ctid_column(table) is None else identifying_index(table.indexes)
+
+
 def ctid_searches(places: KeyColumns, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Search]:
     """Yield the conditions on ctid that select rows of the primary index.
 
@@ -87,10 +92,10 @@ def ctid_searches(places: KeyColumns, conditions: Sequence[Expression], estimate
     ctid = next((column for column, attnum in scan.columns if attnum in CTID_COLUMNS), None)
     if ctid is None:
         return
-    number = ctid_column(scan.table)
-    # A ctid that is derived from one column cannot locate its row if the row's key includes other columns.
-    row_key = {*scan.table.sharding.shard_key, *(part.column_id for part in scan.table.indexes[0].columns)}
-    if number is not None and row_key != {number}:
+    number, index = ctid_column(scan.table), ctid_index(scan.table)
+    # A ctid that is derived from one column cannot locate its row if the index's key includes other columns.
+    key = {*places.keys_of(index).space.shard_key, *(part.column_id for part in index.columns)}
+    if index.state != "public" or (number is not None and key != {number}):
         return
     for own, search in candidates(conditions, CTID, 0):
         is_ctid = isinstance(own, tree.ColumnRef) and own.column == ctid

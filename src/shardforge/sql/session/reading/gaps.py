@@ -12,6 +12,7 @@ from contextlib import suppress
 from shardforge.encoding.keys import without_values
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import identifying_index
 from shardforge.sql.catalog.keyspace import table_finder
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.details import Viewer
@@ -102,5 +103,5 @@ class GapNotices:
         """Return the primary key of a stored row, as text for a message."""
         positions = stored_positions(table)
         values = row_codec(table).decode(row[1])
-        key = [part.column_id for part in table.indexes[0].columns]
+        key = [part.column_id for part in identifying_index(table.indexes).columns]
         return self._viewer().key(table, key, [values[positions[attnum]] for attnum in key]) or "a hidden key"
