@@ -235,6 +235,20 @@ async def test_a_token_ends_with_its_password_its_role_or_a_logout():
             assert (await tab.ask("/api/overview"))[0] == 401
 
 
+async def test_every_request_with_an_ended_token_gets_the_reason():
+    """The page sends several requests at once, and shows the refusal that arrives first."""
+    async with console() as (both, tab):
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE ann LOGIN")
+        assert await tab.log_in("ann", "") == 200
+        await admin.execute("ALTER ROLE ann NOLOGIN")
+        status, answer = first = await tab.ask("/api/overview")
+        assert status == 401
+        assert "the role, its password or the access rules have changed" in str(answer)
+        await admin.execute("ALTER ROLE ann LOGIN")
+        assert await tab.ask("/api/sessions") == first
+
+
 async def test_another_site_cannot_make_a_browser_act():
     async with console() as (_, tab):
         login = {"user": "shardforge"}

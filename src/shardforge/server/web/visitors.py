@@ -60,7 +60,8 @@ class Visitors:
     def __init__(self, sessions: Sessions, blocking: Blocking) -> None:
         self._sessions = sessions
         self._blocking = blocking
-        self._logins: dict[str, _Login] = {}
+        self._logins: dict[str, _Login | str] = {}
+        """By token. An ended login leaves its reason, because a page's concurrent requests must all report it."""
 
     async def log_in(self, origin: Origin, given: Credentials, site: str, ticket: Ticket) -> str:
         """Log in and return a new token. `site` is the host name that the browser used. Raises DatabaseError."""
@@ -105,6 +106,8 @@ class Visitors:
         check_tls(sessions.config.security, origin, _TLS_HINT)
         if login is None:
             raise self._revoke(token, "this node does not know it. The node may have restarted")
+        if isinstance(login, str):
+            raise self._revoke(token, login)
         if sessions.clock.monotonic_ns() >= login.ends_ns:
             raise self._revoke(token, f"it lasts {LOGIN_SECONDS // 3600} hours")
         attempt = login.attempt._replace(origin=origin)
@@ -117,7 +120,8 @@ class Visitors:
         raise self._revoke(token, "the role, its password or the access rules have changed")
 
     def _revoke(self, token: str, reason: str) -> NetworkError:
-        self.log_out(token)
+        if token in self._logins:
+            self._logins[token] = reason
         return NetworkError(f"the login has ended, because {reason}", "28000", hint="Log in again.")
 
 

@@ -19,7 +19,7 @@ const WATCH_MS = 250;
 const TYPING_MS = 250;
 
 function leave(reason) {
-  if (!token.get()) return; // only the first refusal has the real reason, because the node then revokes the token
+  if (!token.get()) return; // another request was refused first, or the user has logged out
   token.forget();
   sessionStorage.setItem("ended", reason);
   location.reload(); // clears everything that this role saw before the next login
