@@ -149,7 +149,7 @@ def rows_of(connection: psycopg.Connection[Any], block: str) -> list[Any]:
 
 
 def test_the_schema_of_tenants_does_what_its_guide_says(connection: psycopg.Connection[Any]) -> None:
-    schema, work, login, change = blocks("guides/keys.md", "sql")
+    change, schema, work, login = blocks("guides/keys.md", "sql")
     rows_of(connection, schema)
     assert rows_of(connection, work) == [("ada@example.com", "Write the plan")]
     assert rows_of(connection, login) == [(7,)]
