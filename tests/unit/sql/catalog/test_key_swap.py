@@ -86,3 +86,18 @@ async def test_a_deferrable_key_leaves_nothing_of_the_old_one(node: Node, sessio
     await run(session, f"{DROP}, ADD PRIMARY KEY USING INDEX new_key DEFERRABLE")
     await run(session, "INSERT INTO t VALUES (4, 9)")
     await indexes_agree(node, session)
+
+
+@pytest.mark.parametrize("kind", ["PRIMARY KEY", "UNIQUE"])
+async def test_a_foreign_key_keeps_an_index_that_is_not_deferrable(kind: str, session: Session) -> None:
+    await run_each(
+        session,
+        "CREATE TABLE t (id int, n int)",
+        "CREATE UNIQUE INDEX u ON t (n)",
+        "INSERT INTO t VALUES (1, 1)",
+        "CREATE TABLE c (x int REFERENCES t (n))",
+    )
+    adopt = f"ALTER TABLE t ADD {kind} USING INDEX u DEFERRABLE"
+    assert (await failure(session, adopt)).sqlstate == "0A000"
+    await run_each(session, "CREATE UNIQUE INDEX ON t (n)", adopt, "INSERT INTO c VALUES (1)")
+    assert (await failure(session, "INSERT INTO c VALUES (2)")).sqlstate == "23503"

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Check, ForeignKey, Table
 from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.catalog.inheritance import Descent
@@ -108,6 +108,9 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
             named = replace(taken, name=wanted.name, constraint=True, constraint_oid=await ddl.new_oid())
             indexes = tuple(named if i.id == taken.id else i for i in table.indexes)
             return await ddl.revise(table, indexes=indexes)
+        if wanted.deferrable and _is_needed_by_foreign_key(ddl, table, taken):
+            hint = "Create a second unique index on the same columns first."
+            raise unsupported("making an index deferrable that a foreign key references", hint=hint)
         table = await remove_index(ddl, table, taken)
     if not build.places_rows(table, wanted):
         table = await ddl.lock_exclusively(table)
@@ -120,6 +123,17 @@ async def add_key(ddl: Ddl, table: Table, wanted: KeyDefinition) -> Table:
                 await verify_not_null(ddl, before, column)
         return await build_index(ddl, table, table.indexes[-1])
     return await _add_primary_key(ddl, table, wanted)
+
+
+def _is_needed_by_foreign_key(ddl: Ddl, table: Table, index: Index) -> bool:
+    """Whether a foreign key has no other index to check against. A deferrable index cannot serve one."""
+    columns = {part.column_id for part in index.columns}
+    others = (one for one in table.indexes if one.id != index.id and one.is_unique_key and one.state == "public")
+    if any({part.column_id for part in one.columns} == columns for one in others):
+        return False
+    owners = (table, *filter(None, map(ddl.catalog.table_by_id, table.referenced_by)))
+    keys = (key for owner in owners for key in owner.foreign_keys if key.target == table.id)
+    return any(set(key.target_columns) == columns for key in keys)
 
 
 def _existing_index(ddl: Ddl, table: Table, definition: KeyDefinition) -> Index:
