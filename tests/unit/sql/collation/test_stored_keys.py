@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from shardforge.node import Node
-from shardforge.sql.ddl.tables import alter_options, create_table
+from shardforge.sql.ddl.tables import alter_options, row_keys
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation import icu
 from shardforge.sql.types.hashes import partition_hash
@@ -46,7 +46,7 @@ async def test_a_shard_key_of_an_earlier_release_is_mended(
 ) -> None:
     with pytest.MonkeyPatch.context() as earlier_release:
         earlier_release.setattr(alter_options, "_check_shard_column", lambda column: None)
-        earlier_release.setattr(create_table, "with_placement", lambda table, index: index)
+        earlier_release.setattr(row_keys, "with_placement", lambda table, index: index)
         await run(
             session, "CREATE TABLE t (org text COLLATE any_case, id int, UNIQUE (org, id)) WITH (shard_key = org)"
         )
