@@ -6,8 +6,9 @@ import ast
 import inspect
 import pkgutil
 import re
-from collections.abc import Iterator
-from itertools import groupby
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Any
 
@@ -65,49 +66,65 @@ def _commands(group: Any, name: str) -> Iterator[tuple[str, Any]]:
             yield f"{name} {word}", command
 
 
-def _table(parameters: list[Any]) -> str:
-    rows = ["| Parameter | Meaning |", "|---|---|"]
-    for one in parameters:
-        meaning = _line(one.help or "")
-        if one.param_type_name == "argument":
-            names = f"`{one.name.upper()}`"
-        else:
-            value = "" if one.is_flag else " VALUE"
-            names = ", ".join(f"`{option}{value}`" for option in (*one.opts, *one.secondary_opts))
-        if one.required:
-            meaning += " Required."
-        elif one.default is not None and one.default is not False and one.default != "":
-            meaning += f" Default: `{one.default}`."
-        if (one.multiple or one.nargs == -1) and "repeated" not in meaning:
-            meaning += " May be repeated."
-        rows.append("| {} | {} |".format(names, meaning.strip().replace("|", "\\|")))
-    return "\n".join(rows)
+def _name(parameter: Any) -> str:
+    return f"`{parameter.name.upper() if parameter.param_type_name == 'argument' else parameter.opts[0]}`"
+
+
+def _row(parameter: Any) -> str:
+    meaning = _line(parameter.help or "")
+    if parameter.param_type_name == "argument":
+        names = _name(parameter)
+    else:
+        value = "" if parameter.is_flag else " VALUE"
+        names = ", ".join(f"`{option}{value}`" for option in (*parameter.opts, *parameter.secondary_opts))
+    if parameter.required:
+        meaning += " Required."
+    elif parameter.default is not None and parameter.default is not False and parameter.default != "":
+        meaning += f" Default: `{parameter.default}`."
+    if (parameter.multiple or parameter.nargs == -1) and "repeated" not in meaning:
+        meaning += " May be repeated."
+    return "| {} | {} |".format(names, meaning.strip().replace("|", "\\|"))
+
+
+def _table(rows: Iterable[str]) -> str:
+    return "\n".join(["| Parameter | Meaning |", "|---|---|", *rows])
+
+
+def _common_rows(parameters: list[Any]) -> list[str]:
+    """The rows that several commands share. Only the most frequent meaning of each name qualifies."""
+    common: dict[str, str] = {}
+    for (name, row), count in Counter((_name(one), _row(one)) for one in parameters).most_common():
+        if count > 1:
+            common.setdefault(name, row)
+    return sorted(common.values())
 
 
 def commands() -> str:
     """The page of the commands."""
     lead = "Many commands also take the [options that name a server](#options-that-name-a-server)."
     parts = ["# Commands", MADE, f"This page lists every command with its parameters, as `--help` does. {lead}"]
-    shared: list[Any] = []
-    takers = []
-    for name, command in _commands(typer.main.get_command(app), "shardforge"):
-        shown = [one for one in command.params if not one.hidden]
-        own = [one for one in shown if one.rich_help_panel != SHARED]
+    found = dict(_commands(typer.main.get_command(app), "shardforge"))
+    shown = {name: [one for one in command.params if not one.hidden] for name, command in found.items()}
+    own = {name: [one for one in shown[name] if one.rich_help_panel != SHARED] for name in found}
+    common = _common_rows([*chain(*own.values())])
+    for name, command in found.items():
         parts += [f"## {name}", _prose(command.help)]
-        if own:
-            parts.append(_table(own))
-        if own != shown:
-            shared = [one for one in shown if one not in own]
-            takers.append(name.removeprefix("shardforge "))
-    parts += ["## Options that name a server", _takers(takers), _table(shared)]
+        if rows := [row for row in map(_row, own[name]) if row not in common]:
+            parts.append(_table(rows))
+        if names := [_name(one) for one in own[name] if _row(one) in common]:
+            parts.append(f"[Common parameters](#common-parameters): {', '.join(names)}.")
+    takers = [name for name in found if own[name] != shown[name]]
+    shared = [one for one in shown[takers[0]] if one.rich_help_panel == SHARED]
+    parts += ["## Common parameters", _table(common)]
+    parts += ["## Options that name a server", _takers(takers), _table(map(_row, shared))]
     return formatted("\n\n".join(parts) + "\n")
 
 
 def _takers(names: list[str]) -> str:
     """The commands that have the shared options, a group on each line."""
     lines = []
-    for group, found in groupby(names, lambda name: name.split()[0]):
-        words = [f"`{word}`" for name in found for word in name.split()[1:]]
+    for group, found in groupby(names, lambda name: name.split()[1]):
+        words = [f"`{word}`" for name in found for word in name.split()[2:]]
         lines.append(f"- `{group}`: {', '.join(words)}" if words else f"- `{group}`")
     return "These commands take them:\n\n" + "\n".join(lines)
 
