@@ -10,6 +10,7 @@ import typer
 
 from shardforge.cli.cluster import fetch_status
 from shardforge.cli.remote import Remote, with_remote
+from shardforge.cli.tenant import DEFAULT_DATABASE, DatabaseOption, TableOption, schema_and_name
 from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import LONG_CALL_SECONDS
 
@@ -19,7 +20,6 @@ app = typer.Typer(
 )
 
 ShardOption = Annotated[int, typer.Option(help="The shard's id, as listed by `cluster shards`.")]
-DatabaseOption = Annotated[str, typer.Option(help="The database that contains the table.")]
 
 SPLIT_SECONDS = 840.0
 """Slightly longer than the controller's timeout for a split."""
@@ -38,16 +38,16 @@ def split(
             help="The first key of the new shard, or a prefix of it, in hex. By default, a balanced split point."
         ),
     ] = "",
-    table: Annotated[str, typer.Option(help="A table with a shard key.")] = "",
+    table: TableOption = "",
     value: Annotated[list[str] | None, typer.Option(help="Split before this tenant, given column by column.")] = None,
-    database: DatabaseOption = "shardforge",
+    database: DatabaseOption = DEFAULT_DATABASE,
 ) -> None:
     """Split a shard in two, online.
 
     A manual split is never merged automatically. Use `shard merge` to undo it.
     """
     if table and value and shard is None and not at:
-        body = msgspec.msgpack.encode((database, *_schema_and_name(table), value))
+        body = msgspec.msgpack.encode((database, *schema_and_name(table), value))
         shard, child = msgspec.msgpack.decode(remote.ask("shard.split_at_tenant", body, SPLIT_SECONDS))
     elif shard is not None and not table and not value:
         body = msgspec.msgpack.encode((shard, _boundary(at)))
@@ -73,11 +73,6 @@ def _by_value(text: str) -> str:
     return f"To split before a tenant, run: shardforge shard split --table TABLE --value {value}"
 
 
-def _schema_and_name(table: str) -> tuple[str, str]:
-    schema, _, name = table.rpartition(".")
-    return schema or "public", name
-
-
 @app.command()
 @with_remote
 def move(
@@ -98,10 +93,10 @@ def move(
 def scatter(
     remote: Remote,
     table: Annotated[str, typer.Option(help="Spread only the shards of this table, given as [SCHEMA.]NAME.")] = "",
-    database: DatabaseOption = "shardforge",
+    database: DatabaseOption = DEFAULT_DATABASE,
 ) -> None:
     """Spread replicas and leaders evenly over the nodes now."""
-    body = msgspec.msgpack.encode((database, *_schema_and_name(table)))
+    body = msgspec.msgpack.encode((database, *schema_and_name(table)))
     answer = remote.ask("shard.scatter", body)
     moves, transfers = msgspec.msgpack.decode(answer)
     typer.echo(f"moving {moves} replicas and transferring {transfers} leaderships; see `cluster events`")

@@ -10,6 +10,7 @@ is one period of a node's membership on the roster.
     serving clients          lifecycle (starts and ends incarnations)  incarnation (their components)  stale_reads
     shutdown                 leadership
     the cluster controller   controller/
+    requests about tenants   tenants/
     after data loss          recovery  unreadable
 
 Decisions about the cluster are plain functions in `cluster/`. This package collects their inputs and acts on the

@@ -33,19 +33,16 @@ from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import LONG_CALL_SECONDS, NOTHING, Method
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.server.authentication import SUPERUSER
 from shardforge.server.peer.opening import TrustLevel
 from shardforge.shard.host.quarantine import accept_loss
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster import lock_view
-from shardforge.sql.session.cluster.tenants import tenant_of
 from shardforge.sql.session.commands import shard_view
-from shardforge.sql.session.session import Session
 from shardforge.storage.files import failure
 from shardforge.storage.layout import NodeIdentity
 from shardforge.telemetry.jobs import JobStatus
-from shardforge.versions import ClusterVersion, too_early
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.config.live import LiveConfig
@@ -56,14 +53,6 @@ LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
 SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, SPLIT_SECONDS)
-SPLIT_AT_TENANT = Method(
-    "shard.split_at_tenant",
-    tuple[str, str, str, list[str]],
-    tuple[ShardId, ShardId],
-    SPLIT_SECONDS,
-    ClusterVersion.V0_7,
-)
-"""Takes a database, a schema, a table and the texts of its shard key's value. Gives the old and the new shard."""
 MERGE = Method("shard.merge", ShardId, ShardId, LONG_CALL_SECONDS)
 MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, LONG_CALL_SECONDS)
 SCATTER = Method("shard.scatter", tuple[str, str, str], tuple[int, int])
@@ -100,7 +89,6 @@ class Operations:
         calls.serve(LEAVE, self._on_leave)
         calls.serve(DECOMMISSION, self._on_decommission)
         calls.serve(SPLIT, self._on_split)
-        calls.answer(SPLIT_AT_TENANT, self._on_split_at_tenant)
         calls.serve(MERGE, self._on_merge)
         calls.serve(MOVE, self._on_move)
         calls.serve(SCATTER, self._on_scatter)
@@ -244,27 +232,6 @@ class Operations:
             raise self._not_serving()
         await check_boundary(instance.catalog, at)
         return await controller.splitting.split(shard, at or None)
-
-    async def _on_split_at_tenant(self, request: tuple[str, str, str, list[str]]) -> tuple[ShardId, ShardId]:
-        if not self._peering.gate.allows(SPLIT_AT_TENANT.since):
-            raise too_early("a split at a shard key's value", SPLIT_AT_TENANT.since)
-        if self._peering.controller_node() != self._host.node:  # checked second: an older release lacks the method
-            return await self._calls.to_controller(SPLIT_AT_TENANT, request)
-        (database, schema, table, texts), controller, instance = request, self._require_controller(), self._instance()
-        if instance is None:
-            raise self._not_serving()
-        session = Session(instance, user=SUPERUSER, database=database)
-        try:
-            at = tenant_of(session.catalog.table(schema, table, ()), texts, session.settings).span[0]
-        finally:
-            await session.close()
-        shard = next((one for one in controller.map.shards if at in one.span), None)
-        if shard is None:
-            raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
-        if shard.span.start == at:
-            raise QueryError(f"shard {shard.id} already begins with this value", "22023")
-        # The boundary is a proper prefix of the tenant's keys, so it extends no key and needs no `check_boundary`.
-        return shard.id, await controller.splitting.split(shard.id, at)
 
     async def _on_merge(self, shard: ShardId) -> ShardId:
         return await self._require_controller().merging.merge(shard)

@@ -29,7 +29,6 @@ from shardforge.node.admin import (
     MOVE,
     SCATTER,
     SPLIT,
-    SPLIT_AT_TENANT,
     Operations,
 )
 from shardforge.node.controller.consistency_check import VERIFY, Verification
@@ -52,6 +51,7 @@ from shardforge.node.replication_metrics import replication_metrics
 from shardforge.node.reports import STATUS
 from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
+from shardforge.node.tenants.boundaries import ISOLATE, SPLIT_AT_TENANT, TenantBoundaries
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
@@ -76,7 +76,7 @@ It is below the commands' own timeout.
 """
 OPERATOR_METHODS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
-    *(SPLIT, SPLIT_AT_TENANT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
+    *(SPLIT, SPLIT_AT_TENANT, MERGE, MOVE, SCATTER, ACCEPT_LOSS, ISOLATE),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
     *standby.METHODS,
 )
@@ -199,6 +199,7 @@ class Parts:
         )
         Verification(host, local.blocking, peering.calls, operations.leader_of, lambda: sessions.instance)
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
+        TenantBoundaries(local.id, peering, clock, self._controller, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_cli, self._guard_status)
         local.network.defer_trust(STATUS.name, self._await_roles_for_status)

@@ -10,7 +10,7 @@ from shardforge.cli.main import app
 from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from shardforge.node.admin import SPLIT_AT_TENANT
+from shardforge.node.tenants.boundaries import SPLIT_AT_TENANT
 from shardforge.sql.session.cluster.tenants import tenant_of
 from shardforge.versions import OLDEST
 from tests.inprocess import run, run_each, session_of

@@ -119,6 +119,13 @@ class ShardMap:
             raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
         raise QueryError(f"there is no shard {shard}", "42704")
 
+    def holding(self, key: bytes) -> ShardDescriptor:
+        """Return the shard that contains a key. Raises ConsensusError if that shard is not known yet."""
+        for found in self.shards:
+            if key in found.span:
+                return found
+        raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
+
     async def load(self) -> None:
         """Read the rows."""
         [rows] = await self._stored.read(shardmap.SHARDS_START)
@@ -284,6 +291,17 @@ class ShardMap:
         row = ShardRow(child, Span(at, before.span.end), before.epoch + 1, shard, sticky=sticky)
         await self._attempt(row, lambda: self.ask(shard, CUT, (shard, attempt, at, child)))
         return child
+
+    async def make_sticky(self, shard: ShardId) -> None:
+        """Protect a shard's start from automatic merges. Raises ConsensusError if the shard has been merged away."""
+        await self._reshape([shard], partial(self._make_sticky, shard))
+
+    async def _make_sticky(self, shard: ShardId) -> None:
+        row = self.rows.get(shard)
+        if row is None or row.ended:
+            raise ConsensusError(f"shard {shard} was split or merged meanwhile", hint="Try again.")
+        if not row.sticky:
+            await self.write([replace(row, sticky=True)])
 
     async def merge(self, left: ShardId, is_needed: Callable[[ShardId], bool] = lambda _: False) -> ShardId:
         """Merge the following shard into `left`, and return its id. Raises QueryError 42704, 0A000, 55000.

@@ -212,6 +212,20 @@ class ShardSplitter:
                 raise QueryError(f"shard {shard} has no two keys to be split between", "22023")
             return await self._split(shard, key if at is None else at, sticky=True)
 
+    async def ensure_boundary(self, at: bytes) -> None:
+        """Make a key of the tables' key space a sticky boundary, splitting its shard if necessary. This is idempotent.
+
+        Raises ConsensusError, after which it can be retried, or StorageError 53000 if a node has no room.
+        """
+        shard = self._map.holding(at)
+        if shard.span.start == at:
+            await self._map.make_sticky(shard.id)
+            return
+        try:
+            await self.split(shard.id, at)
+        except QueryError as error:  # the shard no longer exists, or no longer contains the key
+            raise ConsensusError(f"shard {shard.id} was split or merged meanwhile", hint="Try again.") from error
+
     async def _split(self, shard: ShardId, at: bytes, *, sticky: bool = False, why: str = "") -> ShardId:
         controller = self._controller
         if controller.roomless() and (nodes := self._without_room(controller.overview_of(shard).state)):
