@@ -10,7 +10,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from shardforge.encoding.keys import can_be_key
 from shardforge.encoding.letters import BLANKS
+from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
@@ -32,6 +34,12 @@ def shard_key_text(names: Iterable[str]) -> str:
 
 def _is_bare(name: str) -> bool:
     return "," not in name and not name.startswith('"') and name == name.strip(BLANKS)
+
+
+def is_shard_key_type(oid: int) -> bool:
+    """Whether a type can be part of a shard key. For the others, a scan could not find the end of a value in a key."""
+    has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
+    return not has_parts and can_be_key(oid) and kind_of(oid) not in ("numeric", "jsonb")
 
 
 def has_explicit_layout(table: Table) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
@@ -23,7 +22,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.row_keys import with_row_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
 from shardforge.sql.ddl.tablespaces import check_tablespace
-from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, inherited_layout, own_layout
+from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, inherited_layout, is_shard_key_type, own_layout
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -32,8 +31,7 @@ def _check_shard_column(column: Column) -> None:
     """Reject a shard key column if rows stored under its values could not be found again. Raises: 42704, 0A000."""
     oid = column.type_oid
     build.require_order(oid)
-    has_parts = element_of(oid) or subtype_of(oid) or range_of(oid) or is_composite(oid)
-    if has_parts or kind_of(oid) in ("numeric", "jsonb"):  # a scan could not find the end of the value in a key
+    if not is_shard_key_type(oid):
         raise unsupported(f"a shard_key of type {format_type(oid)}", hint="Use an integer, uuid or text column.")
     if is_nondeterministic(column.collation):  # sharding uses the bytes, which differ for equal strings
         raise unsupported("a shard_key with a nondeterministic collation", hint="Use the type citext.")
