@@ -27,7 +27,7 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_WORKER, Cluster
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.omissions import Omitted
-from shardforge.backup.plan import CATALOG_SPANS, Selection
+from shardforge.backup.plan import CATALOG_SPANS, Contents, Selection
 from shardforge.backup.retries import BACKOFF, patient
 from shardforge.backup.state import State
 from shardforge.encoding.keys import prefix_end
@@ -36,6 +36,8 @@ from shardforge.ids import Timestamp
 from shardforge.losses import Losses
 from shardforge.rpc.retry import retry
 from shardforge.scheduler.waiting import spawn
+from shardforge.sql.catalog.descriptors import Schema, Table
+from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.replication import slots
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
@@ -63,6 +65,17 @@ class Restored(NamedTuple):
     """The number of rows that were written, including index entries."""
     notices: list[str]
     """The notices for the user, including those of accepted losses."""
+    catalog: list[tuple[bytes, bytes]]
+    """The rows of the backup's catalog."""
+
+    def table_oids(self, database: str) -> dict[str, int]:
+        """Return the oids that the database's tables had in the backup, by their qualified, quoted names."""
+        contents = Contents(self.catalog)
+        objects = contents.objects.get(contents.database(database).id, [])
+        schemas = {one.id: one.name for one in objects if isinstance(one, Schema)}
+        return {
+            quote_qualified(schemas.get(one.schema_id), one.name): one.id for one in objects if isinstance(one, Table)
+        }
 
 
 async def restore(
@@ -136,7 +149,7 @@ async def restore(
         if error.sqlstate in _STALE_PLAN_SQLSTATES:  # the next attempt needs a new plan
             await patient(lambda: cluster.cancel_restore(name))
         raise
-    return Restored(state.time_us, total, [*notices, *landing.notices])
+    return Restored(state.time_us, total, [*notices, *landing.notices], catalog)
 
 
 async def _lost_backups(archive: Archive, state: State) -> list[str]:

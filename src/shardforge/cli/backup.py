@@ -81,7 +81,7 @@ def parse_time(text: str) -> datetime:
         raise typer.BadParameter(f"\"{text}\" is not a time such as '2026-12-18 14:03:07'") from None
 
 
-def _run[T](work: Coroutine[Any, Any, T]) -> T:
+def run_work[T](work: Coroutine[Any, Any, T]) -> T:
     """Run `work` and return its result. Its warnings, such as those about corrupt backups, go to stderr."""
     log, handler = logging.getLogger("shardforge.backup"), logging.StreamHandler()
     handler.setFormatter(logging.Formatter("shardforge: %(message)s"))
@@ -94,14 +94,14 @@ def _run[T](work: Coroutine[Any, Any, T]) -> T:
         log.removeHandler(handler)
 
 
-async def _archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
+async def open_archive(destination: str, key_file: Path | None, *, create: bool = False) -> Archive:
     from shardforge.backup.archive import Archive  # imported lazily to keep other commands fast
     from shardforge.backup.destination import StoredDestination
 
     return await Archive.open(await StoredDestination.open(destination, create=create), key_file, create=create)
 
 
-async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
+async def with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
     """Run `work`, showing a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
     columns = (TextColumn(what), BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
@@ -149,12 +149,12 @@ def create(
         from shardforge.backup.creation import create as make
         from shardforge.client.backups import RemoteCluster
 
-        archive = await _archive(destination, key_file, create=True)
+        archive = await open_archive(destination, key_file, create=True)
         async with _client(remote) as client:
             making = partial(make, RemoteCluster(client.call), archive, full=full, take_over=take_over)
-            return await _with_progress("backup", lambda progress: making(progress=progress))
+            return await with_progress("backup", lambda progress: making(progress=progress))
 
-    typer.echo(_summary_line(_run(work())))
+    typer.echo(_summary_line(run_work(work())))
 
 
 @app.command("run")
@@ -174,7 +174,7 @@ def run_(
     Each backup includes every change since the previous one, so you can restore to any second.
     """
     seconds, keep_seconds = seconds_in(every), seconds_in(keep) if keep else 0
-    _run(_repeat(destination, key_file, with_tls(remote, tls), seconds, keep_seconds))
+    run_work(_repeat(destination, key_file, with_tls(remote, tls), seconds, keep_seconds))
 
 
 async def _repeat(destination: str, key_file: Path | None, remote: Remote, every: int, keep: int) -> None:
@@ -182,7 +182,7 @@ async def _repeat(destination: str, key_file: Path | None, remote: Remote, every
     from shardforge.backup.schedule.series import Series
     from shardforge.client.backups import RemoteCluster
 
-    opening = partial(_archive, destination, key_file)
+    opening = partial(open_archive, destination, key_file)
     await opening(create=True)  # a wrong destination or key ends the command
     async with _client(remote) as client:
         terms = Terms(every, keep, RUN_OUTAGE_SECONDS)
@@ -250,11 +250,11 @@ def list_(
     from shardforge.backup.upkeep import key_lines
 
     async def work() -> tuple[list[Backup], list[str]]:
-        archive = await _archive(destination, key_file)
+        archive = await open_archive(destination, key_file)
         survey = archive.warned(await archive.survey())
         return survey.usable, key_lines(survey, archive.codec.keys)
 
-    backups, keys = _run(work())
+    backups, keys = run_work(work())
     if json_:
         import msgspec
 
@@ -292,8 +292,8 @@ def verify(
     from shardforge.backup.upkeep import verify as look
 
     async def work() -> bool:
-        archive = await _archive(destination, key_file)
-        found = await _with_progress("verify", lambda progress: look(archive, backup, progress))
+        archive = await open_archive(destination, key_file)
+        found = await with_progress("verify", lambda progress: look(archive, backup, progress))
         if not found:
             raise QueryError(f'there is no backup "{backup}" at that destination', "58P01")
         for one in found:
@@ -305,14 +305,14 @@ def verify(
             backups, newest = await archive.backups(), found[-1].backup
             # The backup may have been merged into another one since it was verified.
             until = next((one.until for one in backups if one.stands_for(newest)), None)
-            trial_result = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
+            trial_result = await with_progress("restore", lambda progress: trial_restore(archive, until, progress))
             typer.echo("\n".join(trial_result.lines))
             is_intact = "broken" not in trial_result.states
             if is_intact and "unchecked" in trial_result.states:
                 raise typer.Exit(EXIT_UNCHECKED)
         return is_intact
 
-    if not _run(work()):
+    if not run_work(work()):
         raise typer.Exit(EXIT_DAMAGED)
 
 
@@ -328,9 +328,9 @@ def prune(
     since = datetime.now().astimezone() - timedelta(seconds=seconds_in(keep))
 
     async def work() -> list[str]:
-        return await remove(await _archive(destination, key_file), int(since.timestamp() * 1_000_000))
+        return await remove(await open_archive(destination, key_file), int(since.timestamp() * 1_000_000))
 
-    for one in _run(work()):
+    for one in run_work(work()):
         typer.echo(f"backup {one} was deleted")
 
 
@@ -371,12 +371,12 @@ def restore(
         from shardforge.backup.state import moment_of, shown
         from shardforge.client.backups import RemoteCluster
 
-        archive = await _archive(destination, key_file)
+        archive = await open_archive(destination, key_file)
         moment, within_us = await moment_of(archive, at)
         async with _client(remote) as client:
             cluster = RemoteCluster(client.call)
             wanted = Selection(database, table, name)
-            restored = await _with_progress(
+            restored = await with_progress(
                 "restore", lambda progress: bring(cluster, archive, moment, within_us, wanted, progress, accept or ())
             )
         for notice in restored.notices:
@@ -386,4 +386,4 @@ def restore(
         what = f"table {label}" if table else f"database {label}" if database else "the cluster"
         typer.echo(f"{what} is restored as of {shown(restored.at)}")
 
-    _run(work())
+    run_work(work())

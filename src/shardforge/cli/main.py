@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import typer
 
 from shardforge import __version__
-from shardforge.cli import backup, certificates, cluster, shard, standby, tenant
+from shardforge.cli import backup, certificates, cluster, shard, standby, tenant, tenant_data
 from shardforge.cli.demo import demo
 from shardforge.cli.exports import export
 from shardforge.cli.imports import import_files
@@ -42,6 +42,7 @@ app.add_typer(config_app, name="config")
 cluster.app.command()(prepare_stop)
 app.add_typer(cluster.app, name="cluster")
 app.add_typer(shard.app, name="shard")
+tenant.app.add_typer(tenant_data.app)
 app.add_typer(tenant.app, name="tenant")
 app.add_typer(certificates.app, name="cert")
 app.add_typer(backup.app, name="backup")

@@ -5,7 +5,7 @@ A row's hash is computed from its COPY text. A table's digest is its row count a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -167,9 +167,14 @@ def empty(connection: Connection, table: Table) -> None:
 def copy(origin: Connection, destination: Connection, table: Table, clauses: str = "") -> None:
     """Append a table's rows from `origin` to the same table in `destination`."""
     columns = f"({', '.join(map(quote_identifier, table.written))})" if table.written else ""
-    with destination.cursor().copy(f"COPY {table.name} {columns} FROM STDIN".encode()) as writer:
+    copy_lines(_lines(origin, table, clauses), destination, f"{table.name} {columns}")
+
+
+def copy_lines(lines: Iterable[psycopg.abc.Buffer], destination: Connection, target: str) -> None:
+    """Append rows in COPY's text format to `target`, which is a table's name with an optional list of columns."""
+    with destination.cursor().copy(f"COPY {target} FROM STDIN".encode()) as writer:
         piece = bytearray()
-        for line in _lines(origin, table, clauses):
+        for line in lines:
             piece += line
             if len(piece) > _PIECE_BYTES:
                 writer.write(piece)

@@ -148,9 +148,9 @@ def relations_of(server: Server, condition: str) -> dict[str, int]:
     return {quote_qualified(schema, name): oid for schema, name, oid in rows}
 
 
-def with_descendants(oids: Iterable[int], edges: list[tuple[int, int]]) -> set[int]:
-    """Return `oids` and all their descendants, given the (parent, child) pairs in `edges`."""
-    found = set(oids)
+def with_descendants[T](roots: Iterable[T], edges: list[tuple[T, T]]) -> set[T]:
+    """Return `roots` and all their descendants, given the (parent, child) pairs in `edges`."""
+    found = set(roots)
     while more := {child for parent, child in edges if parent in found} - found:
         found |= more
     return found
