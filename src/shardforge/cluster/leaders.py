@@ -8,7 +8,7 @@ wins:
 3. A *reserved* process, which a large machine keeps free for the controller's work, leads no data shard that another
    voter can lead.
 4. A shard's *user*, the node that sends most of its requests, becomes the leader if it is less busy than the current
-   one.
+   one, unless the shard would make it so busy that the next rule takes the shard away again.
 5. The remaining shards are balanced by weight, which is roughly their request rate (`work.py`). A transfer is made
    between nodes that differ by more than the tolerance band, if it narrows their gap by more than the weight
    transferred. If the two nodes share no shard, a chain of intermediate nodes each passes one leadership along.
@@ -36,6 +36,8 @@ SEARCHES_MAX = 4
 """After this many failed chain searches, a round considers only direct transfers, since a search may visit
 every shard.
 """
+NOISE = 0.25
+"""The relative error that is allowed for in a shard's weight, when predicting whether a transfer would be undone."""
 
 
 class Transfer(NamedTuple):
@@ -81,7 +83,7 @@ def transfers_of(
             if carriers:
                 heir = scales.lightest(shard, [node for node in carriers if node not in wanted] or carriers)
                 wanted.setdefault(heir, Transfer(shard.id, leader, heir))
-        elif shard.user in carriers and view.use_of(shard.user).busy < min(BUSY, view.use_of(leader).busy):
+        elif shard.user in carriers and scales.user_can_keep(view, Transfer(shard.id, leader, shard.user)):
             wanted.setdefault(shard.user, Transfer(shard.id, leader, shard.user))
         elif not stays_with_user(view, shard, leader):
             scales.offers[leader][shard.id] = carriers
@@ -109,6 +111,19 @@ class _Scales:
         """The node that leads the least weight. A reserved node ranks first for the meta shard, and last for others."""
         reserved = -math.inf if shard.id == META_SHARD else math.inf
         return min(nodes, key=lambda node: self.led.get(node, reserved))
+
+    def user_can_keep(self, view: View, transfer: Transfer) -> bool:
+        """Whether a shard's user is less busy than its leader, and would not lose the shard to balancing afterwards.
+
+        It keeps the shard if it does not become busy (`stays_with_user`), or if no other node leads much less.
+        """
+        shard, leader, user = transfer
+        weight, leader_busy, user_busy = self._weight[shard], view.use_of(leader).busy, view.use_of(user).busy
+        if user_busy >= min(BUSY, leader_busy):
+            return False
+        added = leader_busy * weight / max(weight, self.led[leader])
+        least_led = min(self.led[leader] - weight, *self.led.values())
+        return user_busy + (1 + NOISE) * added < BUSY or self.led[user] - least_led <= NOISE * weight
 
     def make(self, transfer: Transfer) -> None:
         """Record a transfer and update the weights."""
