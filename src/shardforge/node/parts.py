@@ -52,6 +52,8 @@ from shardforge.node.reports import STATUS
 from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.node.tenants.boundaries import ISOLATE, SPLIT_AT_TENANT, TenantBoundaries
+from shardforge.node.tenants.samples import TenantSampler
+from shardforge.node.tenants.top import TOP, TenantRanking
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
@@ -76,7 +78,8 @@ It is below the commands' own timeout.
 """
 OPERATOR_METHODS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
-    *(SPLIT, SPLIT_AT_TENANT, MERGE, MOVE, SCATTER, ACCEPT_LOSS, ISOLATE),
+    *(SPLIT, SPLIT_AT_TENANT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
+    *(ISOLATE, TOP),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
     *standby.METHODS,
 )
@@ -200,6 +203,8 @@ class Parts:
         Verification(host, local.blocking, peering.calls, operations.leader_of, lambda: sessions.instance)
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
         TenantBoundaries(local.id, peering, clock, self._controller, self._instance)
+        TenantSampler(self.services, peering.calls)
+        TenantRanking(peering, operations.status, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_cli, self._guard_status)
         local.network.defer_trust(STATUS.name, self._await_roles_for_status)

@@ -17,6 +17,7 @@ commands of earlier attempts.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
@@ -26,8 +27,8 @@ from shardforge.cluster.goal import may_remove, nodes_of
 from shardforge.cluster.splitpoint import Survey
 from shardforge.cluster.usage import LOAD_MIN
 from shardforge.errors import ConsensusError
-from shardforge.ids import NodeId, ShardId
-from shardforge.ports import Blocking
+from shardforge.ids import Bounds, NodeId, ShardId
+from shardforge.ports import Blocking, Clock
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, Calls, Method
@@ -36,6 +37,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.quarantine import refusal
+from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.leader.work_sample import SampledRequest, WorkSample
 from shardforge.shard.replica.merge_copy import MergeCopy, Page, clear_except_boundary_key
 from shardforge.shard.replica.replica import Replica
@@ -196,11 +198,7 @@ class ShardLeaders:
         return await run_preemptible(predict)
 
     async def _sample(self, leader: Leader) -> list[SampledRequest]:
-        sample = leader.load.sample = leader.load.sample or WorkSample()
-        try:
-            await self._leaders.clock.sleep(SAMPLE_SECONDS)
-        finally:
-            leader.load.sample = None
+        [sample] = await sample_loads([leader.load], self._leaders.clock)
         return sample.pieces()
 
     async def _survey(self, shard: ShardId) -> Balance:
@@ -215,33 +213,14 @@ class ShardLeaders:
 
     async def _balance(self, replica: Replica, sample: list[SampledRequest]) -> Balance:
         span = replica.descriptor.span
-        start, end = mvcc.versions_of(span.start, span.end)
         await replica.flusher.flush()
         size = replica.machine.size_bytes
         survey = Survey(size)
-        weights = await off_loop(self._blocking, partial(replica.machine.engine.weights, start, end), "read a shard")
-        if weights is None:
-            await self._survey_pairs(replica, survey)
-        for key, weight in weights or ():
-            survey.add(mvcc.key_of(key), weight)
-        if weights is not None and survey.total < size * (1 - DEAD_SHARE):
+        is_estimate = await weigh(replica, span.bounds, self._blocking, survey.add)
+        if is_estimate and survey.total < size * (1 - DEAD_SHARE):
             replica.compactions.want([(b"", b"\xff")])
         at = await run_preemptible(cut_for_size, sample, survey.candidates, survey.total, span.start, span.end)
         return Balance(survey.total, at or b"")
-
-    async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
-        """Feed every version of a small shard into the survey."""
-        span = replica.descriptor.span
-        snapshot = replica.machine.engine.snapshot()
-        try:
-            next_key, end = mvcc.versions_of(span.start, span.end)
-            while pairs := await off_loop(self._blocking, partial(_pairs, snapshot, next_key, end), "read a shard"):
-                for key, value in pairs:
-                    survey.add(mvcc.key_of(key), len(key) + len(value))
-                next_key = pairs[-1][0] + b"\x00"
-                await yield_now()
-        finally:
-            snapshot.close()
 
     async def _prepare_split(self, shard: ShardId) -> None:
         """Raise ConsensusError unless a split can start now, and flush the replica.
@@ -325,6 +304,43 @@ class ShardLeaders:
         if machine.merge_copy is None:
             machine.merge_copy = MergeCopy(machine.descriptor, attempt, machine.applied)
         return await machine.merge_copy.page(number, machine.engine, self._blocking)
+
+
+async def sample_loads(loads: Sequence[RequestRate], clock: Clock) -> list[WorkSample]:
+    """Return a sample of each load that covers `SAMPLE_SECONDS`. Concurrent callers share a sample in progress."""
+    samples = [load.sample or WorkSample() for load in loads]
+    for load, sample in zip(loads, samples, strict=True):
+        load.sample = sample
+    try:
+        await clock.sleep(SAMPLE_SECONDS)
+    finally:
+        for load, sample in zip(loads, samples, strict=True):
+            if load.sample is sample:  # otherwise this one has ended, and a later caller has begun another
+                load.sample = None
+    return samples
+
+
+async def weigh(replica: Replica, span: Bounds, blocking: Blocking, add: Callable[[bytes, int], None]) -> bool:
+    """Pass keys of a span to `add` in order, each with the bytes up to the next. The replica must have been flushed.
+
+    Returns True if they are a sample from the files' indexes, and False if they are all versions of a small shard.
+    """
+    start, end = mvcc.versions_of(*span)
+    weights = await off_loop(blocking, partial(replica.machine.engine.weights, start, end), "read a shard")
+    if weights is not None:
+        for key, weight in weights:
+            add(mvcc.key_of(key), weight)
+        return True
+    snapshot = replica.machine.engine.snapshot()
+    try:
+        while pairs := await off_loop(blocking, partial(_pairs, snapshot, start, end), "read a shard"):
+            for key, value in pairs:
+                add(mvcc.key_of(key), len(key) + len(value))
+            start = pairs[-1][0] + b"\x00"
+            await yield_now()
+    finally:
+        snapshot.close()
+    return False
 
 
 def _check_not_quarantined(replica: Replica) -> None:

@@ -214,6 +214,7 @@ class Coordinator:
     def try_newest(self, key: bytes) -> Entry | None:
         """Return the newest committed version, or None if that would require waiting."""
         if self.stale is not None:
+            self.client.note_read(key)
             return self.stale.try_version(key, self.stale.closed)
         leader = self.router.shard_of(key).local
         return leader.try_newest(key) if leader is not None and self.holds_lease() else None
@@ -228,6 +229,7 @@ class Coordinator:
         if found is None or not self.holds_lease():
             return None
         self.client.replica_reads += 1
+        self.client.note_read(key)
         return found
 
     def try_snapshot(self) -> Timestamp:
@@ -265,6 +267,7 @@ class Coordinator:
     async def newest(self, key: bytes) -> Entry:
         """Return the newest committed version. This is a strong read of one key, and needs no timestamp (rule R2)."""
         if self.stale is not None:
+            self.client.note_read(key)
             return await self.stale.version(key, self.stale.closed)
         found = self.try_newest(key)
         if found is not None:

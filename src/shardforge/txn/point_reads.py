@@ -30,7 +30,10 @@ def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
     if reader is None:
         return None
     try:
-        return reader.try_version(key, timestamp) if reader.knows(key, timestamp) else None
+        if not reader.knows(key, timestamp):
+            return None
+        shard.note_read(key)
+        return reader.try_version(key, timestamp)
     except DamageError, LargeRowError:  # a call can wait for the repair, or read the row in slices
         return None
 

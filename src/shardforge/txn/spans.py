@@ -213,6 +213,7 @@ class SpanScan(Scan):
         if hits_limit:
             del rows[self._rows_left :]
             reached = rows[-1][0] if self.reverse else rows[-1][0] + b"\x00"
+        self._coordinator.client.note_scan(self._low, rows)
         self._rows_left -= len(rows)
         if rows:
             self._last_row = rows[-1]

@@ -146,6 +146,20 @@ def photograph(page: Page, name: str) -> None:
         page.screenshot(path=Path(folder, f"{name}.png"), full_page=True)
 
 
+def test_tenants_are_listed_on_request_and_their_values_stay_text(cluster, page):
+    with cluster.connect() as client:
+        client.execute("CREATE TABLE note (tenant text) WITH (shard_key = 'tenant')")
+        client.execute("INSERT INTO note VALUES (%s)", [MARKUP])
+    log_in(page, cluster.nodes[2])
+    page.get_by_role("button", name="Find the busiest and the largest").click()
+    expect(page.locator("#largest code")).to_have_text(f"'{MARKUP}'")
+    expect(page.locator("#largest .row")).to_contain_text(re.compile(r"public.note in shardforge · shard \d+, led by"))
+    expect(page.locator("#tenants .warning")).to_be_hidden()
+    photograph(page, "tenants")
+    with cluster.connect() as client:
+        client.execute("DROP TABLE note")
+
+
 def test_a_login_starts_one_poll_and_its_end_has_a_reason(cluster, page):
     requests = []
     page.on("request", lambda request: requests.append(request.url))

@@ -54,6 +54,19 @@ async def console():
         yield both, Tab(http)
 
 
+async def test_only_a_superuser_sees_tenants():
+    async with console() as (both, tab):
+        admin = await both.connect_to_leader()
+        await admin.execute("CREATE ROLE ann LOGIN; CREATE TABLE t (a text) WITH (shard_key = 'a')")
+        await admin.execute("INSERT INTO t VALUES ('acme'); GRANT SELECT ON t TO ann")
+        assert (await tab.ask("/api/tenants", {}))[0] == 401
+        await tab.log_in("ann")
+        assert (await tab.ask("/api/tenants", {}))[0] == 403
+        await tab.log_in("shardforge")
+        _, found = await tab.ask("/api/tenants", {})
+        assert [(one["value"], one["table"], one["share"]) for one in found["largest"]] == [("acme", "public.t", 1)]
+
+
 async def test_a_node_that_stops_is_unready_first_and_serves_until_its_pools_have_gone():
     async with console() as (both, tab):
         assert [(await tab.ask(path))[0] for path in ("/readyz", "/livez", "/metrics", "/", "/x")] == [200] * 4 + [404]

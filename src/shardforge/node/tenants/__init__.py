@@ -1,6 +1,7 @@
 """Handles the operator's requests about tenants. A *tenant* is one value of a shard key.
 
     boundaries   splits a shard before a tenant, or on both sides of it
+    top          ranks tenants by load and size, from each node's `samples`, and finds their `names`
 
 Invariant: a tenant's value is user data, so only operators and superusers receive it, and no event or log contains it.
 See docs/internals/tenants.md.

@@ -94,6 +94,7 @@ class Site:
                 web.post("/api/logout", self._log_out),
                 web.post("/api/plan", self._plan),
                 web.post("/api/signal", self._signal),
+                web.post("/api/tenants", self._tenants),
                 web.get("/api/statements", self._statements),
                 web.get("/api/overview", self._overview),
                 web.get("/api/backups", self._backups),
@@ -233,6 +234,9 @@ class Site:
 
     async def _backups(self, request: web.Request) -> web.Response:
         return _json(await self.views.backups(await self._visitor(request)))
+
+    async def _tenants(self, request: web.Request) -> web.Response:
+        return _json(await self.views.tenants(await self._visitor(request)))
 
     async def _statements(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)

@@ -42,6 +42,7 @@ from shardforge.txn.store import Store
 Json = dict[str, Any]
 
 TEXT_SHOWN: Final = 4000
+TENANTS_SHOWN: Final = 10
 WORK_SECONDS_MAX: Final = 15.0
 _NO_EXAMPLE: Final = (
     "There is no plan: this kind of statement has none, it uses a temporary table, its text was too long to keep,"
@@ -193,6 +194,18 @@ class Views:
         if not isinstance(store, Store):
             raise QueryError("this node cannot reach a majority", "57P03")
         return [one._asdict() for one in backups_in(await store.protected_timestamps.rows(), store.oracle.timeline)]
+
+    async def tenants(self, visitor: Visitor) -> Json:
+        """Return the busiest and the largest tenants. Their values are row data of any database, whatever its policies.
+
+        This is the operator's command `tenant top`, and is audited like it.
+        """
+        if not visitor.role.superuser:
+            raise QueryError("only superusers see tenants", "42501")
+        command, user = "tenant.top", visitor.role.name
+        work = partial(self._cluster.operate, command, msgspec.msgpack.encode(TENANTS_SHOWN))
+        answer = await self._sessions.audit.operation(command, visitor.attempt.origin, user, {}, work)
+        return {**msgspec.msgpack.decode(answer), "now_us": self._sessions.clock.wall_us()}
 
     async def _run_as[T](self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
         begin = partial(self._sessions.begin, visitor.instance, visitor.role, visitor.attempt, _SETTINGS)

@@ -149,6 +149,10 @@ class Shard:
             self._client.on_miss(self)
         return None
 
+    def note_read(self, key: bytes) -> None:
+        """See `ShardClient.note_read`."""
+        self._client.note_read(key)
+
     async def copy_at(self, timestamp: Timestamp, spans: Sequence[Bounds] = ()) -> Replica | None:
         """Return this node's replica once its engine has all commits up to `timestamp`, or None if that takes too long.
 
@@ -277,6 +281,8 @@ class ShardClient:
         """The local leaders that are still recovering their intents. Their tenure is still 0."""
         self.replica_reads = 0
         """The number of local reads of a replica whose shard is led by another node."""
+        self.on_reads: Callable[[Sequence[bytes]], None] | None = None
+        """Receives the keys that this process reads and that no leader counts. Set only while tenants are sampled."""
         self.on_miss: Callable[[Shard], None] = lambda _shard: None
         """Called when a read finds neither the leader nor a usable copy on this machine."""
         self._nodes = nodes
@@ -291,6 +297,16 @@ class ShardClient:
     def now(self) -> float:
         """Return the time of the monotonic clock in seconds."""
         return self._clock.monotonic_ns() / 1e9
+
+    def note_read(self, key: bytes) -> None:
+        """Report a key that is read from a replica without its leader's knowledge."""
+        if self.on_reads is not None:
+            self.on_reads([key])
+
+    def note_scan(self, start: bytes, rows: list[tuple[bytes, bytes]]) -> None:
+        """Report the rows that a scan has found from `start` on. If it found none, it counts as a read of `start`."""
+        if self.on_reads is not None:
+            self.on_reads([row[0] for row in rows] or [start])
 
     def is_alone(self) -> bool:
         """Whether this node knows of no other node."""

@@ -22,7 +22,7 @@ class RequestRate:
         self.callers: dict[NodeId, int] = {}
         """The number of requests from each other node."""
         self.sample: WorkSample | None = None
-        """A sample of the requested keys, for choosing a split key. Set only while a split is being considered."""
+        """A sample of the requested keys. Set only while a split is being considered, or tenants are being ranked."""
 
     def count(self, key: bytes) -> None:
         """Count a read or lock of one key."""

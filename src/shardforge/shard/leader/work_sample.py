@@ -1,4 +1,4 @@
-"""Samples a leader's requests, to predict the benefit of a split (`cluster/forecast.py`). PURE.
+"""Samples a leader's requests, to predict the benefit of a split (`cluster/forecast.py`) or find hot tenants. PURE.
 
 A commit is sampled as a unit, because a split that divides a transaction makes both halves work for it.
 
@@ -58,6 +58,11 @@ class WorkSample:
     def pieces(self) -> list[SampledRequest]:
         """Return the sample, oldest piece first."""
         return [piece for _, piece in sorted(self._kept, key=lambda kept: kept[0])]
+
+    def requests(self) -> list[tuple[bytes, float]]:
+        """Return the sampled keys, each with the number of actual requests that it represents."""
+        scale = self._seen / PIECES_MAX if len(self._kept) == PIECES_MAX else 1.0
+        return [(key, scale * piece.weight) for _, piece in self._kept for key in piece.keys]
 
 
 def _sorted_rows(keys: Iterable[bytes]) -> list[bytes]:

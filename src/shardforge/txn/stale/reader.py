@@ -83,6 +83,7 @@ class StaleTransaction(Transaction):
         return self.snapshot
 
     async def get(self, key: bytes) -> bytes | None:
+        self.coordinator.client.note_read(key)
         return (await self.replicas.version(key, self.snapshot or await self.read_timestamp()))[1]
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -142,6 +143,7 @@ class _ReplicaScan(Scan):
         except DamageError as error:
             raise being_replaced(shard) from error
         self._start, self._end = (self._start, versions.end) if self.reverse else (versions.start, self._end)
+        self._reader.coordinator.client.note_scan(low, rows)
         self._rows_left -= len(rows)
         self.numbers += [self._number] * len(rows)
         return rows

@@ -5,6 +5,7 @@ import { ask, askCluster, token } from "./api.js";
 import { showRates } from "./charts.js";
 import { lastStatus, showBackups, showHealth, showOverview } from "./cluster.js";
 import { $, setText, timeOfDay } from "./page.js";
+import { sampleTenants } from "./tenants.js";
 
 // Each view has its own polling loop, so that none waits for another. Its data is stale once a refresh is overdue.
 // A view that queries all nodes has to wait for an unresponsive one, so it has a longer timeout than the overview.
@@ -117,6 +118,7 @@ $("#selection").oninput = () => {
   typing = setTimeout(refresh, TYPING_MS, "statements");
 };
 $("#selection").onsubmit = (event) => event.preventDefault();
+$("#tenants button").onclick = sampleTenants;
 $("#logout").onclick = () => {
   ask("logout", {}).finally(() => location.reload());
   token.forget();
