@@ -16,6 +16,8 @@ from tests.plans.functions import scalar_functions, table_functions
 ROLE = "tenant"
 LARGE_EVERY = 5
 """One schema in so many has enough rows for plans to change while they run."""
+EXTENDED_EVERY = 3
+"""In one schema in so many, the shard key `g` extends the row keys of all plain tables with `PRIMARY KEY (id)`."""
 Row = dict[str, int | None]
 
 
@@ -74,6 +76,7 @@ class Schema:
         self._dice = dice = Dice(f"schema {number}")
         self.favourites = [*dice.sample(["g", "a", "b", "s"], 2), *dice.sample(ORDERED, 3)]
         self.large = number % LARGE_EVERY == LARGE_EVERY - 1
+        self._extends = number % EXTENDED_EVERY == 1
         sizes = [(1300, 2600), (70, 200), (5, 15)] if self.large else [(30, 90), (15, 40), (0, 12)]
         self.tables = [self._table(f"t{n}", dice.randint(*size)) for n, size in enumerate(sizes)]
         secured = dice.chance(25)
@@ -94,6 +97,8 @@ class Schema:
         key = dice.choice([("id",), ("id",), ("id",), ("g", "id"), ("id", "g"), ()])
         if layout in ("shard_key", "partitions") or (layout == "hash" and not key):
             key = () if layout == "partitions" and dice.chance(30) else ("g", "id")
+        if self._extends and key == ("id",) and layout != "inheritance":
+            layout = "shard_key"
         columns = {column: self._ranks(size, nullable=column != "g") for column in TYPES}
         columns["id"] = list(dice.sample(range(size + size // 4), size))
         columns["k"] = [None if dice.chance(15) else rank for rank in dice.sample(range(size * 2), size)]

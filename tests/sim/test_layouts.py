@@ -10,6 +10,7 @@ import pytest
 from shardforge.sim.truth import broken_constraints
 from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.tables import alter_table
+from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
@@ -47,6 +48,12 @@ def test_a_build_that_skips_the_global_index_is_noticed() -> None:
     skipping = "if self.index.declared_primary and value is not None:\n            return\n        entry = "
     with mutated(IndexWriter._add, "entry = ", skipping):
         assert_noticed(minutes=0.05, workload="layouts", faults=(), by="twice")
+
+
+@pytest.mark.mutant
+def test_a_build_that_trusts_a_miss_in_the_guessed_tenant_is_noticed() -> None:
+    with mutated(AccessReader.is_wrong_guess, "is_found or not self.guesses", "True"):
+        assert_noticed(minutes=0.05, workload="layouts", faults=(), by="was missed")
 
 
 async def waiting_for_its_last_round(cluster: Cluster, rounds: list[int]) -> tuple[SceneClient, asyncio.Task[str]]:

@@ -220,6 +220,7 @@ def _as_seen(transaction: Transaction, key: bytes, newest: Entry, strength: Lock
 
 def _missing_row(transaction: Transaction, key: bytes, version: int) -> Locked:
     """Return the result for an unlocked key without a row. Above READ COMMITTED, a concurrent deletion raises 40001."""
+    transaction.row_locks.last_missing = key
     changed = 0 < transaction.snapshot < version
     if changed and transaction.isolation is not Isolation.READ_COMMITTED:
         raise serialization_failure()

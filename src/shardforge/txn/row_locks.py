@@ -135,6 +135,8 @@ class RowLocks:
         self._versions_bytes = 0
         self.last_record: HeldLock | None = None
         """The value most recently stored in `held`. Rows with the same strength and version share it to save memory."""
+        self.last_missing = b""
+        """The last key that was not locked because it had no row. A statement does not guess this key again."""
         self.last_by_key: tuple[bytes, HeldLock | None] | None = None
         """The row most recently locked by a change by primary key, and its previous lock.
 

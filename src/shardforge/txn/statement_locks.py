@@ -15,7 +15,7 @@ lock is released.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
@@ -66,10 +66,7 @@ async def ask_ahead(transaction: Transaction, rows: Mapping[bytes, Wish], serial
 
 
 async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, Wish]) -> None:
-    """Lock rows for the upcoming foreign key checks, stopping at the first that is missing or would need a wait.
-
-    Raises 40001 for a row that was deleted after the snapshot, as its check would.
-    """
+    """Lock rows for the upcoming foreign key checks, stopping at the first that is missing or would need a wait."""
     locks = transaction.row_locks
     if not locks.has_ahead:
         return
@@ -91,9 +88,32 @@ async def keep_referenced(transaction: Transaction, referenced: Mapping[bytes, W
 
 
 def _try_share(transaction: Transaction, key: bytes) -> bytes | None:
-    """Lock a key for KEY SHARE without a call, and return its value. Return None if it has none or needs a call."""
-    lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
+    """Lock a key for KEY SHARE without a call, and return its value. Return None if it has none or needs a call.
+
+    A row that is gone since the snapshot is no error here, because it may only have moved. The check decides that.
+    """
+    with transaction.as_of_now():
+        lock = try_lock_row(transaction, key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
     return None if lock is None else lock.value
+
+
+async def share_leading(transaction: Transaction, keys: Sequence[bytes]) -> int:
+    """Lock rows for KEY SHARE up to the first that is missing or would need a wait, and return how many were locked.
+
+    Stopping there keeps the order of the locks: no later row is held while the caller waits for that one.
+    """
+    await transaction.escalate_if_due()
+    count = 0
+    try:
+        await ask_ahead(transaction, dict.fromkeys(keys, REFERENCED_ROW))
+        for key in each(keys):
+            if not is_kept(transaction, key) and _try_share(transaction, key) is None:
+                break
+            count += 1
+    finally:
+        transaction.row_locks.drop_ahead()
+    await transaction.settle_locks()
+    return count
 
 
 async def lock_referenced(transaction: Transaction, keys: Iterable[tuple[bytes, Wish]]) -> None:

@@ -65,3 +65,5 @@ class QueryRows(Answer, frozen=True, tag=162):
 
     rows: Sequence[bytes]
     counts: Sequence[tuple[int, int, int]]
+    hints: Sequence[tuple[bytes, bytes]] = ()
+    """The name and the tenant of each row with an extended key that the query has read."""

@@ -2,7 +2,8 @@
 
 Both tables have `PRIMARY KEY (id)` and a shard key outside it, so only the global index keeps an id unique. No snapshot
 may contain a duplicate id or an orphan. The *permanent* projects are moved but never deleted, so a statement that
-misses one has lost track of a moving row.
+misses one has lost track of a moving row. Every node sees rows in tenants that they later leave, so its guesses of row
+keys are often wrong.
 """
 
 from __future__ import annotations
@@ -28,10 +29,13 @@ _SCHEMA = (
     f"INSERT INTO projects SELECT g, g + 1 FROM generate_series(0, {PERMANENT - 1}) g ON CONFLICT DO NOTHING",
 )
 _LAYOUTS = ("SET (shard_key = 'tenant')", "SET (shard_key = 'tenant, id')", "RESET (shard_key)")
+_LOCKING = ("", "", "FOR UPDATE", "FOR KEY SHARE")
 # The searches add 0 to each id, so that the planner neither reads the global index nor relies on its uniqueness.
 _SEARCHES = {
     **{f"id {{}} is in {name} twice": f"SELECT id + 0 FROM {name} GROUP BY 1 HAVING count(*) > 1" for name in TABLES},
     "task {} has no project": "SELECT id FROM project_tasks WHERE project NOT IN (SELECT id + 0 FROM projects)",
+    "a join missed the project of task {}": "SELECT t.id FROM project_tasks t LEFT JOIN projects p ON p.id = t.project"
+    " WHERE t.tenant = 1 AND p.n IS NULL",
     "project {} is missing from the global index": "SELECT id FROM projects p"
     " WHERE (SELECT count(*) FROM projects WHERE id = p.id) = 0",
 }
@@ -80,7 +84,8 @@ class Layouts:
             (
                 f"UPDATE projects SET tenant = {tenant} WHERE id = {project} RETURNING id",
                 f"UPDATE projects SET n = n + 1 WHERE id = {project} RETURNING id",
-                f"SELECT id FROM projects WHERE id = {project} {random.choice(('', 'FOR UPDATE', 'FOR KEY SHARE'))}",
+                f"UPDATE projects SET n = n + 1 WHERE id = {project} AND n >= 0 RETURNING id",
+                f"SELECT id + 0 * n FROM projects WHERE id = {project} {random.choice(_LOCKING)}",
                 f"INSERT INTO projects VALUES ({project}, {tenant}) ON CONFLICT (id)"
                 " DO UPDATE SET tenant = excluded.tenant RETURNING id",
                 f"INSERT INTO project_tasks VALUES ({task}, {tenant}, {project}) ON CONFLICT (id)"

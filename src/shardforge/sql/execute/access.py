@@ -20,14 +20,18 @@ from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.execute.ctids import CtidSpans
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
+from shardforge.sql.execute.row_finder import RowFinder, RowHints, finder_of
 from shardforge.sql.execute.searches import Searches, stretches_of
 from shardforge.sql.opclasses.queries import united
 from shardforge.sql.plan.accesses import CTID, Access, Bound, Match
+from shardforge.sql.plan.joins.tenants import avoidable_index
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.txn.remote_filter import filter_of_owner
 
 type Pair = tuple[bytes, bytes]
 type Pairs = list[Pair]
+type Guesses = dict[bytes, bytes | None]
+"""Maps keys of the global index to the probable keys of their rows, where there is a guess."""
 
 
 def _has_null(values: list[Any]) -> bool:
@@ -65,6 +69,9 @@ class AccessReader:
         self._only_if = None if access.only_if is None else compile_expression(access.only_if, layout)
         self.within = None if access.within is None else AccessReader(table, access.within, layout)
         self.single = access.single
+        self.finder: RowFinder | None = finder_of(table)
+        self.guesses: bool = self.finder is not None and access.point and access.index == avoidable_index(table)
+        """Whether the access looks up primary keys in the global index, which a right guess makes unnecessary."""
         self.read = 0
         """The number of entries read so far.
 
@@ -129,6 +136,33 @@ class AccessReader:
         encode = self.space.unique_key
         given = self._combinations(row, ctx)
         return list(dict.fromkeys([encode(v, shard or ()) for part in parts(given) for v in part if None not in v]))
+
+    def row_key(self, ctx: Any, hints: RowHints) -> bytes | None:
+        """Return the key of the row that a `single` access selects. If it `guesses`, None can also mean no guess."""
+        if not self.guesses:
+            return self.key((), ctx)
+        values = [match((), ctx) for match in self._matches]
+        assert self.finder is not None, "it guesses"
+        return None if _has_null(values) else self.finder.guess(values, hints)
+
+    def is_wrong_guess(self, key: bytes, hints: RowHints, *, is_found: bool) -> bool:
+        """Whether the row may exist although the key from `row_key` has none. If so, the guess is not repeated."""
+        if is_found or not self.guesses:
+            return False
+        assert self.finder is not None, "it guesses"
+        self.finder.forget(key, hints)
+        return True
+
+    def add_guesses(self, into: Guesses, row: Any, ctx: Any, hints: RowHints, related: bytes) -> bytes | None:
+        """Add the entries that the access selects, with their guesses, and return the last one, if there is any."""
+        assert self.finder is not None, "it guesses"
+        entry: bytes | None = None
+        for values in each(self._combinations(row, ctx)):
+            if None not in values:
+                entry = self.space.unique_key(values, ())
+                if entry not in into:
+                    into[entry] = self.finder.guess(values, hints, related)
+        return entry
 
     def _combinations(self, row: Any, ctx: Any) -> list[tuple[Any, ...]]:
         lists = [

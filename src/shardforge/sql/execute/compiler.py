@@ -45,6 +45,7 @@ from shardforge.sql.execute.operators.ties import ByTies, Stretch
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.opclasses.base import Radius
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.joins.tenants import outer_tenant
 from shardforge.sql.plan.nodes import Node
 
 Wrap = Callable[[Node, Operator], Operator]
@@ -176,7 +177,7 @@ class Compiler:
                 )
             case nodes.IndexJoin(kind=kind, columns=columns, scan=scan, condition=condition):
                 left = self.compile(node.left)
-                look_ups = IndexJoin(kind, columns, left, self._scan(scan, left.layout), condition)
+                look_ups = IndexJoin(kind, columns, left, self._scan(scan, left.layout), condition, outer_tenant(node))
                 return look_ups if node.hashed is None else self._adaptive_join(look_ups, kind, node.hashed)
             case nodes.Aggregate(columns=columns, input=nodes.TableScan() as scan) if counting.counts_rows(node):
                 source = self._scan(scan)

@@ -20,6 +20,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral
 from shardforge.sql.execute.constraints.work_queue import Task, WorkQueue
 from shardforge.sql.execute.host import ExecHost
+from shardforge.sql.execute.row_finder import RowHints
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.execute.write_guard import check_write
@@ -95,6 +96,7 @@ class ExecContext:
         "ddl_count",
         "deferral",
         "eval",
+        "hints",
         "keys_read",
         "large",
         "newest",
@@ -126,6 +128,7 @@ class ExecContext:
         self.work_memory = work_memory
         self.large = large
         self.usage: Usage = Usage() if session is None else session.instance.usage
+        self.hints: RowHints = RowHints() if session is None else session.instance.row_hints
         self.keys_read = 0
         """The keys read by scans, including those in routines, since the session last collected this count."""
         self.spill: Spill = SpillSpace() if session is None else CountedSpace(session.instance.spill, session.counts)
@@ -402,7 +405,7 @@ class Run:
         if transaction.isolation is Isolation.READ_COMMITTED:
             transaction.begin_statement()  # the snapshot must be newer than the locks that led to this work
         if self.redefined is None and not self.exec.coordinator.is_alone:
-            await lock_referenced(transaction, queued.referenced(tasks, self.exec.session))
+            await lock_referenced(transaction, queued.referenced(tasks, self.exec))
         try:
             for pending in queued.pending(tasks):
                 transaction.writes.hidden = None

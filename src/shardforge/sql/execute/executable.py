@@ -114,7 +114,7 @@ class Executable:
             counters.scans = compiler.scans
             return
         if like is not None and like[0].short_query is not None:
-            self.short_query, self.way = ShortQuery(self.root, like[0].short_query.reads_one_key), like[0].way
+            self.short_query, self.way = ShortQuery(self.root, like[0].short_query.reads_one_row), like[0].way
         elif fast_paths and plan.failure is None:
             self._find_fast_path()
         is_simple = self.way != execution_paths.READ_BY_KEY and not self.precautions.collects and not self.has_effects
@@ -147,12 +147,12 @@ class Executable:
     def only_lock(self, context: ExecContext, params: Sequence[Any]) -> tuple[bytes, LockStrength] | None:
         """For an UPDATE of a single row, return the key and the strength of the row's lock, which is its first lock.
 
-        Returns None for other statements, and if the statement can fail before locking the row.
+        The key can be a guess. Returns None for other statements, and if the statement can fail before locking the row.
         """
         row = self.root.only_row if isinstance(self.root, Change) else None
         if row is None or self.plan.failure is not None or self.plan.given is not None:
             return None
-        key = row[0].key((), Parameters(context, params))
+        key = row[0].row_key(Parameters(context, params), context.hints)
         return None if key is None else (key, row[1])
 
     # ---- running ---------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
+from shardforge.sql.execute.row_finder import RowHints
 from shardforge.sql.execute.vector_search import VectorSearch
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.storage.spill import SpillSpace
@@ -115,6 +116,7 @@ class Instance(Protocol):
     budget: Budget
     spill: SpillSpace
     usage: Usage
+    row_hints: RowHints
 
     @property
     def vectors(self) -> VectorSearch | None: ...

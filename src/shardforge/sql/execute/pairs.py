@@ -16,10 +16,11 @@ from typing import Any, Final
 from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.hashtables import roomy
-from shardforge.sql.execute.access import AccessReader, Pairs
+from shardforge.sql.execute.access import AccessReader, Guesses, Pair, Pairs
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Pace
 from shardforge.sql.execute.inverted import InvertedReader, count_up_to
+from shardforge.sql.execute.row_finder import NOTED_MAX
 from shardforge.sql.plan.accesses import Access
 from shardforge.txn.coordinator import RemoteFilter
 from shardforge.txn.remote_filter import filter_of_owner
@@ -43,6 +44,8 @@ def pairs(
         return _Searched(reader, reader.inverted, run, row)
     if reader.arms:
         return _United(reader, run, row)
+    if reader.guesses and fetches:
+        return _ByPrimaryKey(reader, run, row)
     return Fetched(reader, entries(reader, run, row, remote_filter), run, fetches)
 
 
@@ -77,6 +80,36 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
     if fetches and not reader.primary:
         found = await present([pair[1] for pair in found], run)
     run.exec.usage.of(reader.used).rows_read += len(found)
+    if fetches:
+        note_rows(reader, found, run)
+    return found
+
+
+def note_rows(reader: AccessReader, found: Pairs, run: Run) -> None:
+    """Leave hints for rows that were just read, because an application often goes on to name them by primary key."""
+    finder = reader.finder
+    if finder is not None and run.seen <= NOTED_MAX:
+        finder.note([pair[0] for pair in found], run.exec.hints)
+
+
+async def by_primary_key(reader: AccessReader, guesses: Guesses, run: Run) -> dict[bytes, Pair]:
+    """Map keys of the global index to (row key, stored row). The index is read only where the guess finds no row."""
+    guessed = [(entry, key) for entry, key in guesses.items() if key is not None]
+    found: dict[bytes, Pair] = {}
+    for (entry, key), value in zip(guessed, await run.reader.get_many([one[1] for one in guessed]), strict=True):
+        if value is None:
+            reader.is_wrong_guess(key, run.exec.hints, is_found=False)
+        else:
+            found[entry] = key, value
+    others = await present([entry for entry in guesses if entry not in found], run)
+    rows = dict(await present([pair[1] for pair in others], run))
+    for entry, key in others:
+        if key in rows:
+            found[entry] = key, rows[key]
+    run.see(len(found))
+    reader.read += len(found)
+    run.exec.usage.of(reader.used).rows_read += len(found)
+    note_rows(reader, list(found.values()), run)
     return found
 
 
@@ -154,6 +187,32 @@ class Points(Cursor):
             self._at += self._pace.size(goal)
             if found := await present(self._keys[start : self._at], self._run):
                 return found
+        return None
+
+    def close(self) -> None:
+        """There is nothing to release."""
+
+
+class _ByPrimaryKey(Cursor):
+    """Looks up the rows of a list of primary keys, in a table with an extended row key."""
+
+    def __init__(self, reader: AccessReader, run: Run, row: Any) -> None:
+        self._reader = reader
+        self._run = run
+        guesses: Guesses = {}
+        reader.add_guesses(guesses, row, run, run.exec.hints, b"")
+        self._guesses = list(guesses.items())
+        self._at = 0
+        self._pace = Pace()
+
+    async def next(self, goal: int) -> list[Row] | None:
+        while self._at < len(self._guesses):
+            start = self._at
+            self._at += self._pace.size(goal)
+            some = dict(self._guesses[start : self._at])
+            if found := await by_primary_key(self._reader, some, self._run):
+                rows: list[Any] = [found[entry] for entry in some if entry in found]
+                return rows
         return None
 
     def close(self) -> None:
@@ -283,6 +342,7 @@ class _Searched(Cursor):
                 run.see(len(found))
                 self._reader.read += len(found)
                 self._counts.rows_read += len(found)
+                note_rows(self._reader, found, run)
                 return found
         return None
 

@@ -39,7 +39,7 @@ def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: froze
     keys = tuple((context.ids.take(), key) for _, key in pairs)
     relation = tree.Project(found.relation, keys)
     if "drop_columns" not in context.off:  # the scans must now output columns that only their conditions used
-        relation = without_unused_columns(relation)
+        relation = without_unused_columns(relation, context.ids)
     below = context.build(relation, ALL)
     return nodes.KeptKeys(
         columns=(),

@@ -20,6 +20,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.joins.tenants import outer_tenant
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.table_forms import codec_of
 from shardforge.sql.types import oids
@@ -318,6 +319,8 @@ class _Rewriter:
         input_needed = needed | walk.references(tuple(others.values()))
         if isinstance(node, nodes.IndexJoin):
             input_needed |= walk.references(node.scan) - set(node.scan.columns)
+            if (tenant := outer_tenant(node)) is not None:
+                input_needed.update(tenant.columns)
             if (hashed := node.hashed) is not None:
                 input_needed |= walk.references((hashed.left_keys, hashed.right_keys, hashed.condition))
         elif isinstance(node, nodes.NestedLoop):

@@ -21,6 +21,7 @@ from shardforge.sql.catalog.replication.slots import SlotState
 from shardforge.sql.catalog.roles import DROPPED_ROLE
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.queries import ColumnarQueries
+from shardforge.sql.execute.row_finder import RowHints
 from shardforge.sql.functions.host import Decoding, Slots
 from shardforge.sql.routines.calls import Bodies
 from shardforge.sql.session.info.sizes import Sizes
@@ -81,6 +82,8 @@ class Instance:
     """The compiled bodies of functions and procedures."""
     usage: Usage = field(default_factory=Usage)
     """The usage counters of tables and indexes."""
+    row_hints: RowHints = field(default_factory=RowHints)
+    """The tenants in which rows with an extended key were last seen."""
     remembered: int = 0
     """The number of cached per-relation entries after the last cleanup of dropped relations (`ddl/leftovers.py`)."""
     spill: SpillSpace = field(default_factory=SpillSpace)

@@ -3,13 +3,18 @@
 The check of a referencing row takes a KEY SHARE lock on the referenced row. That lock blocks deletion of the row and
 changes to its key, so the result holds until commit. `key_actions` handles the referenced side.
 
+If the referenced table has an extended row key, the check first tries to lock the row under a guessed key
+(`row_finder`). It never waits for a guess. A row that is missing there, or is held by a transaction that may move it,
+is locked through the global index.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.errors import QueryError
@@ -22,13 +27,14 @@ from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import ExecContext, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter
-from shardforge.sql.execute.host import HasCatalog
+from shardforge.sql.execute.row_finder import NOTED_MAX, Tenants
 from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.plan.joins.tenants import shares_tenants
 from shardforge.sql.plan.table_changes import Referenced, TableChange
 from shardforge.storage.rows.rowcodec import picker
 from shardforge.txn.bulk.loaded import UNREAD
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
-from shardforge.txn.statement_locks import REFERENCED_ENTRY, REFERENCED_MAX, REFERENCED_ROW, is_kept
+from shardforge.txn.statement_locks import REFERENCED_ENTRY, REFERENCED_MAX, REFERENCED_ROW, is_kept, share_leading
 from shardforge.txn.writes import LOCKS_MIN
 
 if TYPE_CHECKING:
@@ -41,6 +47,14 @@ Wanted = Mapping[Values, list[bytes]]
 """The row keys of the referencing rows, by foreign key values."""
 PRESENT_MAX: Final = limits.declare(__name__, "PRESENT_MAX", 50_000, small=2)
 """A check caches up to this many values that it has found, because many rows reference the same ones."""
+
+
+class _Parent(NamedTuple):
+    """The foreign key values of a row, and their key in the referenced index of the table or partition `keys`."""
+
+    values: Values
+    keys: ReferencedKeys
+    key: bytes
 
 
 def redefined(change: TableChange, run: Run) -> TableChange | None:
@@ -89,7 +103,7 @@ class ForeignKeys:
         """
         for reference in self._references:
             if not context.deferral.deferred(reference.key):
-                yield from reference.keys_of_rows(rows, context.session)
+                yield from reference.keys_of_rows(rows, context)
 
     def moved(self, change: Changed, between: Collection[int], run: Run) -> None:
         """Handle a row that moved to another partition. For foreign keys to ancestor tables, this is an update.
@@ -119,25 +133,51 @@ class _Reference:
         self._target = referenced.target
         self._keys = ReferencedKeys(referenced)
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
+        is_colocated = self._keys.finder is not None and shares_tenants(change.table, referenced.target)
+        self._tenants = Tenants(change.table) if is_colocated else None
+        """Set if a row's own tenant is a useful guess for the tenant of the row that it references."""
 
     def task(self) -> Task:
         """Return a new task for this key's checks. The caller stores it, to avoid a reference cycle here."""
         return Task(self._change.table.id, self.key, self._check, self._first_keys)
 
-    def keys_of_rows(self, rows: Sequence[Row], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
+    def keys_of_rows(self, rows: Sequence[Row], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
         """Yield the keys that the rows reference."""
-        return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)), user)
+        tenants, shard_key = self._tenants, self._writer.primary.shard_key
+        offsets = [self._writer.position[attnum] for attnum in shard_key]
+        for values, row in each({tuple(self._pick(row)): row for row in each(rows)}.items()):
+            tenant = b"" if tenants is None else tenants.of_values([row[offset] for offset in offsets])
+            yield from self._lock_request(values, tenant, context)
 
-    def _first_keys(self, due: Sequence[Referring], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        return self._keys_of(dict.fromkeys(item[:-1] for item in each(due[:REFERENCED_MAX])), user)
+    def _first_keys(self, due: Sequence[Referring], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
+        for values, row_key in each({item[:-1]: item[-1] for item in each(due[:REFERENCED_MAX])}.items()):
+            yield from self._lock_request(values, self._tenant_of(row_key), context)
 
-    def _keys_of(self, key_values: Collection[Values], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        lock_request = REFERENCED_ROW if self._keys.primary else REFERENCED_ENTRY
-        keys = (self._key_of(values, user) for values in each(key_values))
-        return ((key, lock_request) for key in keys if key is not None)
+    def _lock_request(self, values: Values, tenant: bytes, context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
+        if (parent := self._parent(values, context)) is not None:
+            if (guess := self._guess(parent, tenant, context)) is not None:
+                yield guess, REFERENCED_ROW
+            else:
+                yield parent.key, REFERENCED_ROW if parent.keys.primary else REFERENCED_ENTRY
 
-    def _key_of(self, values: Values, user: HasCatalog) -> bytes | None:
-        return None if None in values else self._keys.of(self._to_target(values), user)
+    def _parent(self, values: Values, context: ExecContext) -> _Parent | None:
+        """Locate the referenced row. Returns None if no row can have these values."""
+        if None in values:
+            return None
+        converted = self._to_target(values)
+        keys = self._keys.leaf(converted, context.session)
+        return None if keys is None else _Parent(values, keys, keys.key(converted))
+
+    def _tenant_of(self, row_key: bytes) -> bytes:
+        return b"" if self._tenants is None else self._tenants.of_key(row_key)
+
+    def _guess(self, parent: _Parent, tenant: bytes, context: ExecContext) -> bytes | None:
+        """Return the probable key of a referenced row with an extended key, unless that key has just had no row."""
+        finder, transaction = parent.keys.finder, context.transaction
+        if finder is None:
+            return None
+        guess = finder.guess(parent.keys.indexed(self._to_target(parent.values)), context.hints, tenant)
+        return None if transaction is not None and guess == transaction.row_locks.last_missing else guess
 
     def expect(self, task: Task, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
         """Queue a check for the rows that are new or whose foreign key values have changed."""
@@ -190,25 +230,46 @@ class _Reference:
         """Like `_check_now`, for one batch. Returns the values whose rows were locked."""
         if not wanted or (len(wanted) == 1 and self._try_lock(next(iter(wanted)), run)):
             return wanted
-        found: list[tuple[Values, bytes]] = Pile()
+        parents: list[_Parent] = Pile()
         for values in each(wanted):
-            key = self._key_of(values, run.exec.session)
-            if key is None:
+            parent = self._parent(values, run.exec)
+            if parent is None:
                 await self._refuse(values, wanted[values], run)
-            elif not is_kept(run.transaction, key):
-                found.append((values, key))
+            elif not is_kept(run.transaction, parent.key):
+                parents.append(parent)
+        count = await self._lock_guessed(parents, wanted, run)
+        present = [parent.values for parent in parents[:count]]
+        # Partitions can differ in whether their keys are row keys.
+        for is_primary, some in groupby(parents[count:], lambda parent: parent.keys.primary):
+            present += await self._lock_keys(list(some), wanted, run, are_entries=not is_primary)
+        return present
+
+    async def _lock_guessed(self, parents: Sequence[_Parent], wanted: Wanted, run: Run) -> int:
+        """Lock as many of the first rows as are free under their guessed keys, and return that number."""
+        guesses: list[bytes] = []
+        for parent in each(parents):
+            guess = self._guess(parent, self._tenant_of(wanted[parent.values][-1]), run.exec)
+            if guess is None:
+                break
+            guesses.append(guess)
+        return await share_leading(run.transaction, guesses) if guesses else 0
+
+    async def _lock_keys(self, parents: list[_Parent], wanted: Wanted, run: Run, *, are_entries: bool) -> list[Values]:
+        """Lock the rows through the referenced index, and return the values of those that exist."""
         present: list[Values] = []
         # The first pass stops at a missing row, which almost always fails the statement, to avoid waiting for later
         # locks.
         for policy in (WaitPolicy.REQUIRED, WaitPolicy.FOUND):
-            keys = Pile(key for _, key in each(found))
-            locks = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
-            for (values, _), lock in zip(each(found), locks, strict=False):
+            keys = Pile(parent.key for parent in each(parents))
+            locks = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=are_entries)
+            for parent, lock in zip(each(parents), locks, strict=False):
                 if lock.value is None:
-                    await self._refuse(values, wanted[values], run)
-                else:
-                    present.append(values)
-            if not (found := found[len(locks) :]):
+                    await self._refuse(parent.values, wanted[parent.values], run)
+                    continue
+                present.append(parent.values)
+                if parent.keys.finder is not None and len(wanted) <= NOTED_MAX:
+                    parent.keys.finder.note((lock.value,), run.exec.hints)
+            if not (parents := parents[len(locks) :]):
                 break
         return present
 
@@ -219,7 +280,8 @@ class _Reference:
         """
         if len(run.transaction.locks) >= LOCKS_MIN:
             return False  # `try_lock` cannot escalate many row locks to a span lock
-        key = self._key_of(values, run.exec.session) if self._keys.primary else None
+        parent = self._parent(values, run.exec) if self._keys.primary else None
+        key = parent.key if parent is not None and parent.keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
         return lock is not None and lock.value is not None
 

@@ -155,10 +155,10 @@ class Incoming:
 
     async def _key_exists(self, values: Values, run: Run) -> bool:
         """Whether the referenced table has a row with this key again."""
-        key = self._referenced.of(values, run.exec.session)
-        if key is None:
+        leaf = self._referenced.leaf(values, run.exec.session)
+        if leaf is None:
             return False
-        is_entry = not self._referenced.primary
+        key, is_entry = leaf.key(values), not leaf.primary
         [held] = await run.transaction.lock([key], LockStrength.KEY_SHARE, WaitPolicy.FOUND, are_entries=is_entry)
         return held.value is not None
 

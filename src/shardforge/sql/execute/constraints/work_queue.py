@@ -11,12 +11,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.calls.locks import Wish
-from shardforge.sql.execute.host import HasCatalog
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Section, Spool
 from shardforge.sql.execute.spilling.spools import Spools
 
 if TYPE_CHECKING:
-    from shardforge.sql.execute.context import Run
+    from shardforge.sql.execute.context import ExecContext, Run
 
 _GATHERED: Final = 0
 """An item count which means that the items do not follow the header, but are in `_gathered`, where more can
@@ -45,7 +44,7 @@ class Task:
         table: int,
         constraint: Deferrable | None,
         work: Callable[[Sequence[Any], Run], Awaitable[None]],
-        referenced: Callable[[Sequence[Any], HasCatalog], Iterable[tuple[bytes, Wish]]] | None = None,
+        referenced: Callable[[Sequence[Any], ExecContext], Iterable[tuple[bytes, Wish]]] | None = None,
     ) -> None:
         self.table = table
         """The table whose modification causes this work."""
@@ -133,7 +132,7 @@ class WorkQueue:
                     yield Pending(task, entries[start:end] if count <= FEW_ITEMS else Section(entries, start, end))
             yield_point()
 
-    def referenced(self, tasks: Container[Task], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
+    def referenced(self, tasks: Container[Task], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
         """Yield the keys that the foreign key checks at the head of the queue will lock, so they can be locked
         together.
         """
@@ -141,4 +140,4 @@ class WorkQueue:
             keys_of = pending.task.referenced
             if keys_of is None:
                 return
-            yield from keys_of(pending.items, user)
+            yield from keys_of(pending.items, context)

@@ -2,7 +2,8 @@
 
 At READ COMMITTED, the rows are found at the snapshot and then locked. If any has changed since, the statement is
 retried with a new snapshot, and keeps its locks. If a row's key is known in advance, the row is locked first and read
-under the lock, which needs neither a snapshot nor a retry.
+under the lock, which needs neither a snapshot nor a retry. A guessed key (`row_finder`) is tried in the same way,
+before the search.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from shardforge.sql.execute.dml.returning import Returning
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
+from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
@@ -83,6 +85,8 @@ class LockedSource:
         self._strength = strength
         self.scan: TableScanOperator | None = None
         """The scan, if it looks rows up by their full primary key."""
+        self._guessing: TableScanOperator | None = None
+        """The scan, if it looks one primary key up in a global index, and can be repeated without side effects."""
         self.met: RowTests | None = None
         """The row security tests for the existing rows."""
         self.locks: DeleteLocks | None = None
@@ -97,6 +101,8 @@ class LockedSource:
             self._bare_scan = TableScanOperator(source)
             if source.access.point and source.access.index.primary:
                 self.scan = self._bare_scan
+            elif self._bare_scan.access.guesses and source.access.single and not may_wait(source):
+                self._guessing = self._bare_scan
 
     def keep_only(self, offsets: Collection[int]) -> None:
         """Declare that only the columns at `offsets` are needed, so that `each` can return NULL for the others.
@@ -108,7 +114,7 @@ class LockedSource:
 
     def by_key(self, returning: Returning | None) -> TableScanOperator | None:
         """Return the scan if it finds at most one row, and neither it nor RETURNING can wait."""
-        scan = self.scan
+        scan = self.scan or self._guessing
         if scan is None or not scan.access.single or scan.may_wait:
             return None
         return scan if returning is None or returning.single is not None else None
@@ -119,12 +125,27 @@ class LockedSource:
         It also raises 27000 if a trigger or function of this statement has modified a row. `in_turn` leaves that check
         to the caller, which makes it when it reaches the row.
         """
-        found = await (self._search_and_lock(run) if self.scan is None else self._lock_known_keys(self.scan, run))
+        if self._guessing is not None:
+            found = await self._lock_guessed_or_search(self._guessing, run)
+        else:
+            found = await (self._search_and_lock(run) if self.scan is None else self._lock_known_keys(self.scan, run))
         if not in_turn:
             self._check_untouched((key for key, _ in each(found)), run)
         if self.scan is None and self.met is not None:
             await self.met.check(run.spools.of(row for _, row in found), run)
         return found
+
+    async def _lock_guessed_or_search(self, scan: TableScanOperator, run: Run) -> Sequence[tuple[bytes, Row]]:
+        """Lock the row under its guessed key. If it is not there, or leaves during the wait, search for it."""
+        locks, hints = run.transaction.row_locks, run.exec.hints
+        guess = scan.row_key(run, hints)
+        if guess is not None:
+            found = [] if guess == locks.last_missing else await self._lock_and_read([guess], scan, run)
+            if not scan.access.is_wrong_guess(guess, hints, is_found=bool(found)):
+                return found
+        searched = await self._search_and_lock(run)
+        locks.last_by_key = None  # as in `_lock_and_read`
+        return searched
 
     async def _search_and_lock(self, run: Run) -> Sequence[tuple[bytes, Row]]:
         """Read the whole source and lock its rows. Restart is raised only after all rows are locked."""
@@ -186,7 +207,7 @@ class LockedSource:
         All rows are locked before the first is modified, so Restart is raised only before that. The rows spill to a
         file in the meantime if memory is short.
         """
-        if self.scan is not None or self.met is not None:
+        if self.scan is not None or self._guessing is not None or self.met is not None:
             found = await self.rows(run)
         else:
             with closing(self._source.open(run)) as source:

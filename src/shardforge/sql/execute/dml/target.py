@@ -38,6 +38,7 @@ from shardforge.sql.execute.fastpath.features import (
     features_of_indexes,
     present,
 )
+from shardforge.sql.execute.row_finder import NOTED_MAX, finder_of
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
@@ -99,6 +100,7 @@ class Target:
         self.change = change
         self.table = change.table
         self.writer = RowWriter(change.table, change.index_expressions, change.index_predicates, change.row)
+        self.finder = finder_of(change.table)
         self.rules = RowRules(change, self.writer)
         self.keys = ForeignKeys(change, self.writer)
         self.deferrable = DeferrableKeys(change, self.writer)
@@ -137,6 +139,8 @@ class Target:
         if self.journal is not None:
             self.journal.insert(keys, map(self.writer.encode, rows), run)
         run.put_all(self.table, new.writes, new.unique)
+        if self.finder is not None and max(run.seen, len(keys)) <= NOTED_MAX:
+            self.finder.note(keys, run.exec.hints)
         if self.has_after_work:
             await self.queue_after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         return keys
@@ -376,6 +380,8 @@ class Target:
 
     async def _write_new_keys(self, changes: Sequence[Changed], arriving: Sequence[_Arriving], run: Run) -> None:
         """Write the new rows, and their new entries."""
+        if self.finder is not None and max(run.seen, len(arriving)) <= NOTED_MAX:
+            self.finder.note([key for key, _ in arriving], run.exec.hints)
         added: list[tuple[Entry, bytes]] = Pile((entry, key) for key, entries in each(arriving) for entry in entries)
         for some in portions(added):
             run.put_all(

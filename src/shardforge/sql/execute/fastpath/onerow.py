@@ -27,6 +27,7 @@ from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
 from shardforge.sql.execute.fastpath.row_stores import RowStore
 from shardforge.sql.execute.generated.source import Generated
+from shardforge.sql.execute.row_finder import RowFinder
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan.table_changes import TableChange
@@ -110,7 +111,11 @@ def rules_of(change: TableChange) -> list[object]:
 
 
 class ChangeByKey(OneRow):
-    """Locks and modifies the row that a condition on the full primary key selects."""
+    """Locks and modifies the row that a condition on the full primary key selects.
+
+    The row's key can be a guess (`row_finder`). The caller of `change_key` or `change_locked` must then decline if
+    there is no row (`AccessReader.is_wrong_guess`).
+    """
 
     __slots__ = ("_filter", "_reader", "_used", "access", "strength")
 
@@ -125,8 +130,17 @@ class ChangeByKey(OneRow):
         self.strength = strength
 
     def try_change(self, store: RowStore, context: ExecContext, ctx: Parameters) -> list[Row] | MissingRow | None:
-        key = self.access.key((), ctx)
-        return [] if key is None else self.change_key(store, context, ctx, key)
+        key = self.access.row_key(ctx, context.hints)
+        if key is None:
+            return None if self.access.guesses else []
+        rows = self.change_key(store, context, ctx, key)
+        if (
+            isinstance(rows, list)
+            and not rows
+            and self.access.is_wrong_guess(key, context.hints, is_found=store.is_found)
+        ):
+            return None
+        return rows
 
     def change_key(
         self, store: RowStore, context: ExecContext, ctx: Parameters, key: bytes
@@ -228,7 +242,17 @@ class DeleteByKey(ChangeByKey):
 class InsertOne(OneRow):
     """An INSERT of a single VALUES row."""
 
-    __slots__ = ("_encode", "_hashed", "_insert", "_is_extended", "_returning", "_row_key", "_rules", "_storage_id")
+    __slots__ = (
+        "_encode",
+        "_finder",
+        "_hashed",
+        "_insert",
+        "_is_extended",
+        "_returning",
+        "_row_key",
+        "_rules",
+        "_storage_id",
+    )
 
     def __init__(self, insert: Generated, numbered: int | None, target: Target, returning: Function | None) -> None:
         """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by the VALUES row.
@@ -241,6 +265,7 @@ class InsertOne(OneRow):
         self._storage_id = numbered
         self._hashed = target.table.sharding.kind == "hash"
         self._is_extended: bool = target.writer.is_extended
+        self._finder: RowFinder | None = target.finder
         self._rules: RowRules = target.rules
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
@@ -262,6 +287,8 @@ class InsertOne(OneRow):
         if writes is None or (is_extended and not store.lock_new_key(key)):
             return None
         returned: Row = () if self._returning is None else self._returning(row + source, ctx)
+        if self._finder is not None:
+            self._finder.note((key,), context.hints)
         store.write(key, self._encode(row), writes, is_locked=number is None)
         return [returned]
 

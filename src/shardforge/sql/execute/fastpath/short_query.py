@@ -23,6 +23,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.joins.tenants import reads_by_primary_key
 from shardforge.telemetry import execution_paths
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Newest
@@ -41,12 +42,14 @@ _UNSUPPORTED_NODES: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.N
 class ShortQuery:
     """The fast path of a query that is expected to find few rows."""
 
-    def __init__(self, root: Operator, reads_one_key: bool) -> None:
+    def __init__(self, root: Operator, reads_one_row: bool) -> None:
+        """`reads_one_row` means that the query is a single lookup by row key or by primary key."""
         self._root = root
-        self.reads_one_key = reads_one_key
-        self.way: str = execution_paths.READ_BY_KEY if reads_one_key else execution_paths.SHORT_QUERY
+        self.reads_one_row = reads_one_row
         scan = root.first_scan()
-        self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
+        self._by_key = scan if reads_one_row and isinstance(scan, TableScanOperator) else None
+        self.reads_one_key: bool = self._by_key is not None and not self._by_key.access.guesses
+        self.way: str = execution_paths.READ_BY_KEY if self.reads_one_key else execution_paths.SHORT_QUERY
         self._executions_to_skip = 0
         self._reads_follower = False
         """Whether the query has had to read a follower replica on this node before, which requires taking a snapshot
@@ -68,9 +71,13 @@ class ShortQuery:
             return self._step_cursors(Run(context, params, transaction))
         if self._by_key is not None:
             try:
-                return run_or_decline(_by_key, self, self._by_key, transaction, context, params)
+                found: list[Row] | MissingRow | None = run_or_decline(
+                    _by_key, self, self._by_key, transaction, context, params
+                )
             except DeclinedError:
                 return None
+            if found is not None or self.reads_one_key:
+                return found
         snapshot = Timestamp(0)
         if self._reads_follower and _sees_newest(transaction):
             snapshot = context.coordinator.try_snapshot()
@@ -110,10 +117,15 @@ class ShortQuery:
         self._executions_to_skip = BACKOFF_EXECUTIONS
         return None
 
-    def rows_of(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row]:
-        """Return the result of a query that `reads_one_key`, given the stored row for that key."""
-        assert self._by_key is not None, "it reads one key"
-        context.usage.of(self._by_key.access.used).count_lookup(value)
+    def rows_of(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row] | None:
+        """Return the result of a query that `reads_one_row`, given the value of its key, or None for a wrong guess."""
+        assert self._by_key is not None, "it reads one row"
+        access = self._by_key.access
+        if access.is_wrong_guess(key, context.hints, is_found=value is not None):
+            return None
+        context.usage.of(access.used).count_lookup(value)
+        if value is not None and access.finder is not None:
+            access.finder.note((key,), context.hints)
         return [] if value is None else self._root.rows_of_pair(key, value, ctx)
 
 
@@ -125,9 +137,9 @@ def _by_key(
     params: Sequence[Any],
 ) -> list[Row] | MissingRow | None:
     ctx = Parameters(context, params)
-    key = scan.row_key(ctx)
+    key = scan.row_key(ctx, context.hints)
     if key is None:
-        return []
+        return [] if query.reads_one_key else None
     entry = context.coordinator.try_newest(key) if transaction is None else transaction.try_newest(key)
     if entry is None:
         if transaction is not None and (not transaction.sees_newest or transaction.has_changed(key)):
@@ -176,4 +188,4 @@ def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
         return None
     access = scans[0].access
     is_bare_scan = all(isinstance(node, nodes.Project) or node is scans[0] for node in plan_nodes)
-    return ShortQuery(root, is_bare_scan and access.single and access.index.primary)
+    return ShortQuery(root, is_bare_scan and access.single and (access.index.primary or reads_by_primary_key(scans[0])))

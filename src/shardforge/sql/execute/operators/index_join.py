@@ -10,18 +10,21 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge.encoding.keys import shard_key_prefix
 from shardforge.ids import Bounds
-from shardforge.scheduler.yielding import ROWS, yield_point
+from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.execute.access import Guesses
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import BatchLimiter, Cursor, Pace
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import Expectant, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import TableScanOperator
-from shardforge.sql.execute.pairs import pairs, present
+from shardforge.sql.execute.pairs import by_primary_key, pairs, present
 from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.plan.joins.tenants import OuterTenant
 from shardforge.txn.scan import Scan
 
 SPANS_MAX: Final = 2 * BATCH_ROWS
@@ -39,6 +42,7 @@ class IndexJoin(Operator):
         left: Operator,
         right: TableScanOperator,
         condition: Expression | None,
+        tenant: OuterTenant | None,
     ) -> None:
         super().__init__(columns)
         self.left = left
@@ -50,7 +54,8 @@ class IndexJoin(Operator):
         self.only_asks = kind in ("semi", "anti")
         """Whether only the existence of a match matters."""
         self.has_effects = right.has_effects or has_effects(condition)
-        self.ahead = _Ahead(right, None if self.only_asks else self.right_nulls, keeps_alone=self.keeps_alone)
+        self.keys = _UniqueKeys(left, right, tenant)
+        self.ahead = _Ahead(self.keys, None if self.only_asks else self.right_nulls, keeps_alone=self.keeps_alone)
         if right.access.single and right.has_fixed_condition() and _key_depends_only_on_left(left, right):
             left.announce_to(self.ahead.expect)
 
@@ -68,6 +73,44 @@ class IndexJoin(Operator):
         self.ahead.expectant = expectant
 
 
+class _UniqueKeys:
+    """Looks up the only match of each left row."""
+
+    def __init__(self, left: Operator, right: TableScanOperator, tenant: OuterTenant | None) -> None:
+        self._right = right
+        self._guesses = right.access.guesses and right.fetches
+        self._tenant_offsets: list[int] = [] if tenant is None else [left.layout[one] for one in tenant.columns]
+        self._tenant_types: list[int] = [] if tenant is None else tenant.types
+
+    def of(self, lefts: list[Row], guesses: Guesses, run: Run) -> list[bytes | None]:
+        """Return the key of each row's match. For keys of a global index, add their guesses to `guesses`."""
+        access = self._right.access
+        if not self._guesses:
+            return [access.key(row, run) for row in lefts]
+        return [access.add_guesses(guesses, row, run, run.exec.hints, self._tenant(row)) for row in each(lefts)]
+
+    def _tenant(self, row: Row) -> bytes:
+        offsets = self._tenant_offsets
+        return shard_key_prefix([row[offset] for offset in offsets], self._tenant_types) if offsets else b""
+
+    async def partners(self, keys: list[bytes | None], guesses: Guesses, run: Run) -> Partners:
+        """Return the row for each key, or None. Each key is read and decoded once."""
+        yield_point()
+        right = self._right
+        found: Partners = dict.fromkeys(keys)
+        lookup_keys = [key for key in found if key is not None]
+        run.exec.usage.of(right.access.used).scans += len(lookup_keys)
+        if self._guesses:
+            stored = await by_primary_key(right.access, guesses, run)
+            existing, rows = list(stored), right.aligned_rows(list(stored.values()), run)
+        else:
+            entries = await present(lookup_keys, run)
+            existing, rows = [entry[0] for entry in entries], await right.rows_of_entries(entries, run)
+        for key, row in zip(existing, rows, strict=True):
+            found[key] = row
+        return found
+
+
 class _Ahead:
     """Prefetches the matches for a join inside a correlated subquery, which runs once per outer row.
 
@@ -76,9 +119,9 @@ class _Ahead:
     cycle.
     """
 
-    def __init__(self, right: TableScanOperator, right_nulls: Row | None, *, keeps_alone: bool) -> None:
+    def __init__(self, keys: _UniqueKeys, right_nulls: Row | None, *, keeps_alone: bool) -> None:
         """`right_nulls` is None for a join that returns no right columns."""
-        self._right = right
+        self._keys = keys
         self._right_nulls = right_nulls
         self._keeps_alone = keeps_alone
         self.expectant: Expectant | None = None
@@ -87,8 +130,9 @@ class _Ahead:
         """Prefetch the matches of left rows that were themselves prefetched."""
         if run.resumes:
             return  # an SQL cursor can move to a newer snapshot before it uses the matches
-        keys = [self._right.access.key(row, run) for row in lefts]
-        found = await _partners_by_key(self._right, keys, run)
+        guesses: Guesses = {}
+        keys = self._keys.of(lefts, guesses, run)
+        found = await self._keys.partners(keys, guesses, run)
         run.subqueries[self] = found
         if self.expectant is not None and self._right_nulls is not None:
             joined = [
@@ -97,19 +141,6 @@ class _Ahead:
                 if self._keeps_alone or found[key] is not None
             ]
             await self.expectant(joined, run)
-
-
-async def _partners_by_key(right: TableScanOperator, keys: list[bytes | None], run: Run) -> Partners:
-    """Return the row for each unique key, or None. Each key is read and decoded once."""
-    yield_point()
-    found: Partners = dict.fromkeys(keys)
-    lookup_keys = [key for key in found if key is not None]
-    run.exec.usage.of(right.access.used).scans += len(lookup_keys)
-    entries = await present(lookup_keys, run)
-    rows = await right.rows_of_entries(entries, run)
-    for entry, row in zip(entries, rows, strict=True):
-        found[entry[0]] = row
-    return found
 
 
 def _key_depends_only_on_left(left: Operator, right: TableScanOperator) -> bool:
@@ -193,10 +224,11 @@ class _LookUps(Cursor):
     async def _points(self, lefts: list[Row]) -> list[Row | None]:
         """Look up each row's only match by a unique key."""
         join, run = self._join, self._run
-        keys = [join.right.access.key(row, run) for row in lefts]
+        guesses: Guesses = {}
+        keys = join.keys.of(lefts, guesses, run)
         found: Partners | None = run.subqueries.get(join.ahead)
         if found is None or not all(key in found for key in keys):
-            found = await _partners_by_key(join.right, keys, run)
+            found = await join.keys.partners(keys, guesses, run)
         return [found[key] for key in keys]
 
     def _joined_to_points(self, lefts: list[Row], rights: list[Row | None]) -> list[Row]:

@@ -21,10 +21,11 @@ from shardforge.sql.execute.entries import EntryReader
 from shardforge.sql.execute.expressions import Layout
 from shardforge.sql.execute.operators.basic import Expectant, Operator
 from shardforge.sql.execute.own_rows import OwnLast, has_own
-from shardforge.sql.execute.pairs import fetched, pairs
+from shardforge.sql.execute.pairs import fetched, note_rows, pairs
 from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
+from shardforge.sql.execute.row_finder import RowHints
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import RowsFunction, constant_test, may_wait
 from shardforge.sql.execute.scan_condition import ScanCondition
@@ -108,9 +109,9 @@ class TableScanOperator(Operator):
             return residual.rows(found, run)
         return self._condition.rows(found, run)
 
-    def row_key(self, ctx: Any) -> bytes | None:
-        """Return the key of a single primary key lookup, or None if no row can match."""
-        return self.access.key((), ctx) if self._constant is None or self._constant((), ctx) else None
+    def row_key(self, ctx: Any, hints: RowHints) -> bytes | None:
+        """Like `AccessReader.row_key`, but also None if the scan's condition excludes every row."""
+        return self.access.row_key(ctx, hints) if self._constant is None or self._constant((), ctx) else None
 
     def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
         found, condition = [(key, value)], self._condition
@@ -228,7 +229,9 @@ class _OneRow(Cursor):
         if value is None:
             return None
         run.see(1)
-        return scan.rows([(key, value)], run) or None
+        found = [(key, value)]
+        note_rows(scan.access, found, run)
+        return scan.rows(found, run) or None
 
     def close(self) -> None:
         """There is nothing to release."""

@@ -141,7 +141,7 @@ RULES: Final = (
     Rule(
         "drop_columns",
         "Removes unused columns and subqueries, which may allow an index-only scan.",
-        lambda relation, _: without_unused_columns(relation),
+        lambda relation, scope: without_unused_columns(relation, scope.ids),
     ),
     Rule(
         "cheap_first",

@@ -19,8 +19,10 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.dependent_keys import dependent_columns
+from shardforge.sql.plan.joins.tenants import possible_outers
 from shardforge.sql.plan.logical import (
     Apply,
+    ColumnIds,
     Parameter,
     Relation,
     columns_of,
@@ -30,26 +32,33 @@ from shardforge.sql.plan.logical import (
     with_conditions,
     with_query,
 )
+from shardforge.sql.plan.table_forms import space_of
 from shardforge.sql.plan.uniqueness import has_at_most_one_match
 
 type Needed = AbstractSet[ColumnId] | None
 """The columns that are used above, or None for all of them."""
 
 
-def without_unused_columns(relation: Relation) -> Relation:
-    """Remove unused columns, and record in `Scan.passed` which columns are still needed after each scan's filter."""
-    return _Pruner(joins=False).pruned(relation, None)
+def without_unused_columns(relation: Relation, ids: ColumnIds) -> Relation:
+    """Remove unused columns, and record in `Scan.passed` which columns are still needed after each scan's filter.
+
+    A scan also gets its shard key columns if a join can use them to guess the tenant of its matches.
+    """
+    return _Pruner(ids, joins=False).pruned(relation, None)
 
 
 def without_unused_joins(relation: Relation) -> Relation:
     """Remove unused left joins, and the unused outputs that would otherwise keep them."""
     has_outer = any(isinstance(node, tree.Join) and node.kind == "left" for node in walk.nodes(relation))
-    return _Pruner(joins=True).pruned(relation, None) if has_outer else relation
+    return _Pruner(None, joins=True).pruned(relation, None) if has_outer else relation
 
 
 class _Pruner:
-    def __init__(self, *, joins: bool) -> None:
+    def __init__(self, ids: ColumnIds | None, *, joins: bool) -> None:
+        self._ids = ids
         self._joins = joins
+        self._outers: list[tree.Scan] = []
+        """The scans whose shard key can speed up a join, although no expression may need it."""
 
     def pruned(self, relation: Relation, needed: Needed) -> Relation:
         yield_point()
@@ -112,6 +121,12 @@ class _Pruner:
         if needed is None or self._joins:
             return scan
         used = needed | walk.references(condition)
+        if self._ids is not None and any(scan is one for one in self._outers) and not _has_covering_index(scan, used):
+            shard_key, present = scan.table.sharding.shard_key, {attnum for _, attnum in scan.columns}
+            added = [(self._ids.take(), attnum) for attnum in shard_key if attnum not in present]
+            scan = replace(scan, columns=(*scan.columns, *added))
+            tenants = {column for column, attnum in scan.columns if attnum in shard_key}
+            needed, used = needed | tenants, used | tenants
         columns = tuple(pair for pair in scan.columns if pair[0] in used)
         return replace(scan, columns=columns, passed=frozenset(column for column, _ in columns if column in needed))
 
@@ -124,6 +139,8 @@ class _Pruner:
     def _join(self, join: tree.Join, needed: Needed) -> Relation:
         if self._joins and needed is not None and join.kind == "left" and _adds_nothing(join, needed):
             return self.pruned(join.left, needed)
+        if not self._joins:
+            self._outers += possible_outers(join)
         of_right = walk.references(join.condition) if join.kind in ("semi", "anti") else _with(needed, join.condition)
         right = self.pruned(join.right, of_right)
         left = self.pruned(join.left, _with(needed, (join.condition, right if join.lateral else None)))
@@ -145,6 +162,12 @@ class _Pruner:
             )
         left = self.pruned(operation.left, set(operation.left_columns))
         return replace(operation, left=left, right=self.pruned(operation.right, set(operation.right_columns)))
+
+
+def _has_covering_index(scan: tree.Scan, used: AbstractSet[ColumnId]) -> bool:
+    """Whether an index-only scan could supply these columns."""
+    attnums = [attnum for column, attnum in scan.columns if column in used]
+    return any(space_of(scan.table, index).tells(attnums) for index in scan.table.indexes[1:])
 
 
 def _with(needed: Needed, users: Any) -> Needed:

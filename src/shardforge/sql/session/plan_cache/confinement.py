@@ -2,6 +2,9 @@
 
 For example, `WHERE a.tenant = $1 AND b.tenant = a.tenant` confines a join to one value if both tables are sharded by
 `tenant`. The session can then send the whole query to the leader of that prefix (`fastpath/routing/queries.py`).
+
+A join that looks in its outer row's tenant first counts as confined. If it finds no match there, it reads the global
+index, and the leader declines the query unless it leads those shards too.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from shardforge.sql.catalog.keyspace import shard_key_types
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.joins.tenants import outer_tenant
 from shardforge.sql.plan.table_forms import space_of
 
 
@@ -34,9 +38,17 @@ class _Tenant:
         return shard_key_prefix(values, self._types)
 
 
+def guessed_sides(plan: nodes.Node) -> list[nodes.Node]:
+    """Return the nodes on the inner sides of the joins that look in the tenant of the outer row."""
+    joins = [node for node in nodes.all_below(plan) if isinstance(node, nodes.IndexJoin) and outer_tenant(node)]
+    fallbacks = [node for join in joins if join.hashed is not None for node in nodes.all_below(join.hashed.right)]
+    return [*(join.scan for join in joins), *fallbacks]
+
+
 def confinement_of(plan: nodes.Node) -> Function | None:
     """Return a function from the parameters to the common prefix of all keys that the plan reads, or None."""
-    scans = [node for node in nodes.all_below(plan) if isinstance(node, nodes.TableScan)]
+    guessed = set(map(id, guessed_sides(plan)))
+    scans = [node for node in nodes.all_below(plan) if isinstance(node, nodes.TableScan) and id(node) not in guessed]
     first = scans[0]
     if len(scans) == 1 and first.access.single and first.access.index.primary:
         values = (*[match.expression for match in first.access.equal], *(first.access.shard or ()))

@@ -19,7 +19,7 @@ from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.onerow import ChangeByKey
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.plan import nodes
-from shardforge.sql.session.plan_cache.confinement import confinement_of
+from shardforge.sql.session.plan_cache.confinement import confinement_of, guessed_sides
 from shardforge.sql.session.plan_cache.fingerprint import Fingerprint, fingerprint_of
 from shardforge.sql.types import oids
 from shardforge.storage.rows.packing import Packing, unpacked
@@ -109,6 +109,8 @@ class Route:
         self.is_always_sent = all(_is_always_encodable(element_of(oid) or oid) for oid in self._types)
         """Whether sending a result row to a UTF-8 client can never fail."""
         self._prefix: Function | None = None if executable.short_query is None else confinement_of(executable.plan.root)
+        self.may_leave_prefix: bool = self._prefix is not None and bool(guessed_sides(executable.plan.root))
+        """Whether the query reads other keys than those under `prefix` if a join finds no match there."""
         self._backoffs: dict[int, Backoff] = {}
         self._signature_computed = False
         self._signature: Signature | None = None

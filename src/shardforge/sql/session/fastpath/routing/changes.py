@@ -77,6 +77,8 @@ class RoutedChange(Parked):
         self._route = prepared.route()
         self._backoff: Backoff | None = None
         self._new: NewRow | None = None
+        self._key = b""
+        """The key of the row to update or delete."""
         self._returned = b""
         self._request: bytes | None = None
         """The encoded request, or None if the leader is in this process and receives this object."""
@@ -98,7 +100,7 @@ class RoutedChange(Parked):
                 backoff.declined()
         else:
             assert isinstance(change, ChangeByKey), "it is one or the other"
-            self._prepare_keyed_call(change.access.key((), self._ctx))
+            self._prepare_keyed_call(change.access.row_key(self._ctx, self._context.hints))
         # The code above may yield, so check that the catalog has not changed meanwhile.
         return self._call is not None and self._session.instance.catalog.position == self.position
 
@@ -118,7 +120,7 @@ class RoutedChange(Parked):
             self._request = request_for(session, self._prepared, backoff, ctx.params, ctx.eval)
             if self._request is None:
                 return
-        self._call = LoneChange(session.coordinator, shard, key, self._answered)
+        self._key, self._call = key, LoneChange(session.coordinator, shard, key, self._answered)
 
     def _prepare_insert_call(self, change: InsertOne) -> bool:
         coordinator, catalog = self._session.coordinator, self._session.instance.catalog
@@ -199,9 +201,12 @@ class RoutedChange(Parked):
     def _conclude(self, made: ChangeMade) -> Outcome | None:
         assert self._backoff is not None, "it has found its leader"
         self._backoff.succeeded()
+        change, is_changed, result = self._change, bool(made.timestamp), self._returned or made.result
+        is_found, hints = is_changed or result == FILTERED, self._context.hints
+        if isinstance(change, ChangeByKey) and change.access.is_wrong_guess(self._key, hints, is_found=is_found):
+            return None
         self._session.instance.telemetry.ways[execution_paths.LONE_CHANGE].taken += 1
-        is_changed, result = bool(made.timestamp), self._returned or made.result
-        self._change.count(self._context.usage, is_changed or result == FILTERED, is_changed)
+        change.count(self._context.usage, is_found, is_changed)
         self._session.conclude_lone_change()
         rows: list[Row] = []
         if is_changed:

@@ -42,7 +42,8 @@ def route_query(
     if prefix is None:
         return None
     shard = coordinator.router.shard_of(prefix)
-    if shard.local is not None or not shard.tenure or not _sees_committed(session.open_transaction, prefix):
+    reached = b"" if route.may_leave_prefix else prefix
+    if shard.local is not None or not shard.tenure or not _sees_committed(session.open_transaction, reached):
         return None
     if prefers_copy(session, shard, prefix):
         return None
@@ -112,4 +113,6 @@ class RoutedQuery(ParkedCall):
             counts = session.instance.usage.of(oid)
             counts.scans += scans
             counts.rows_read += rows_read
+        for name, tenant in found.hints:
+            self._context.hints.put(name, tenant)
         return selected(self._prepared.columns, rows)

@@ -121,10 +121,11 @@ class RoutedPlans:
         short, counts = plan.executable.short_query, plan.context.usage.counts
         counts.clear()
         rows = None if short is None else short.try_rows(None, plan.context, plan.enter(request).params)
+        hints = plan.context.hints.take_all()  # the session needs them, and each plan must not keep its own
         if not isinstance(rows, list):
             raise DeclinedError
         used = [(oid, one.scans, one.rows_read) for oid, one in counts.items()]
-        return QueryRows(plan.route.encode_rows(rows, RESULT_BYTES_MAX), used)
+        return QueryRows(plan.route.encode_rows(rows, RESULT_BYTES_MAX), used, hints)
 
     def _check_catalog(self, defined: int, position: int) -> None:
         """Decline unless the sender has the same definitions as this process, and they are current (rule R9)."""
