@@ -28,17 +28,17 @@ def erase(change: Change) -> Counts:
 def purge(connection: Connection, tenant: TenantRows) -> list[str]:
     """Start the removal of deleted values from all files, and return the cluster's notices about it.
 
-    Members in which no row was deleted are included, because rows that the application deleted earlier are still in
-    files. Raises QueryError, also if the tenant has new rows.
+    VACUUM FULL names no table, because only then does it cover dropped tables, such as those in which a restore has
+    staged this tenant. Raises QueryError, also if the tenant has new rows.
     """
-    scope, notices = tenant.scope, list[str]()
+    notices: list[str] = []
     connection.add_notice_handler(
         lambda notice: notices.extend(
             filter(None, (notice.message_primary, notice.message_detail, notice.message_hint))
         )
     )
     try:
-        connection.execute(f"VACUUM FULL {', '.join([*scope.members, *(view.name for view in scope.views)])}".encode())
+        connection.execute("VACUUM FULL")
     except psycopg.Error as error:
         message = f"the rows are deleted, but their values may remain in files: {reason_of(error)}"
         raise QueryError(message, error.sqlstate or "08006", hint="Run the command again.") from None

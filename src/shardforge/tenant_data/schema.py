@@ -13,7 +13,7 @@ from shardforge.sql.stored.layouts import shard_key_names
 
 type Names = tuple[str, ...]
 
-_INTEGERS: Final = ("smallint", "integer", "bigint")
+INTEGERS: Final = ("smallint", "integer", "bigint")
 _TABLES: Final = f"""
     SELECT c.oid, nspname, relname, relkind, relispartition, reloptions FROM {RELATIONS}
     AND (relkind IN ('r', 'p') OR relkind = 'm' AND relispopulated) ORDER BY 2, 3"""
@@ -83,7 +83,7 @@ class Table(NamedTuple):
     @property
     def numbered(self) -> Names:
         """The integer columns whose values come from a sequence."""
-        return tuple(name for name, one in self.columns.items() if one.sequence and one.base_type in _INTEGERS)
+        return tuple(name for name, one in self.columns.items() if one.sequence and one.base_type in INTEGERS)
 
 
 class ForeignKey(NamedTuple):

@@ -8,7 +8,6 @@ A member that the definitions suggest, but do not prove, has a *doubt*. So does 
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from graphlib import CycleError, TopologicalSorter
@@ -17,7 +16,8 @@ from typing import NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.migration.tables import with_descendants
-from shardforge.tenant_data.schema import ForeignKey, Names, Schema, Table
+from shardforge.tenancy.naming import is_incidental, is_named_after, names_tenant, stem_of
+from shardforge.tenant_data.schema import INTEGERS, ForeignKey, Names, Schema, Table
 
 
 class Member(NamedTuple):
@@ -91,7 +91,7 @@ class _Search:
 
     def _linked(self) -> Iterator[Member]:
         """Yield the tables whose columns mean the same as a member's key, by a foreign key or by inheritance."""
-        names = {member.key for member in self.members.values()}
+        names = {member.key for member in self.members.values() if _is_telling(member)}
         for member in self.members.values():
             for key in self._outgoing[member.table.name]:
                 columns = _mapped(member.key, key.columns, key.target_columns)
@@ -105,26 +105,21 @@ class _Search:
                 if target is None or not (columns := _mapped(target.key, key.target_columns, key.columns)):
                     continue
                 # A column such as `referred_by` holds a tenant's id, but does not say whose the row is.
-                if columns == table.shard_key or (columns in names and columns != ("id",)) or _names(columns, target):
+                if columns == table.shard_key or columns in names or _is_named_after(columns, target.table):
                     yield Member(table, columns, doubt=_doubt_through(target))
 
     def _namesakes(self) -> Iterator[Member]:
-        """Yield the tables that only a name connects to a member. Columns named `id` have nothing in common."""
+        """Yield the tables that only a name connects to a member that is not in doubt."""
         ours = {origin for one in self.members.values() for origin in self._origins(one.table.name, one.key)}
-        # One member stands for all that are alike, and a later one replaces an earlier one.
-        by_doubt = sorted(self.members.values(), key=lambda one: not one.doubt)
-        models = {(one.key, one.table.schema, _is_registry(one)): one for one in by_doubt}.values()
-        found = []
-        for table in self._others():
-            for model in models:
-                if model.key != ("id",) and set(model.key) <= table.columns.keys():
-                    found.append(Member(table, model.key, doubt=_doubt_of_namesake(table, model)))
-                elif not ours and len(table.primary_key) == 1 and _names(model.key, Member(table, table.primary_key)):
-                    doubt = f"it seems to list the tenants, but no foreign key from {model.table.name} says so"
-                    found.append(Member(table, table.primary_key, doubt=doubt))
-                elif _is_registry(model):
-                    doubt = f"no foreign key links it to {model.table.name}"
-                    found += [Member(table, (name,), doubt=doubt) for name in table.columns if _names((name,), model)]
+        certain = [one for one in self.members.values() if not one.doubt]
+        models = {(one.key, one.table.schema, _is_registry(one)): one for one in certain}.values()  # one of each kind
+        found = [
+            one
+            for table in self._others()
+            for model in models
+            for one in self._resembling(table, model, has_registry=bool(ours))
+            if _could_hold(one, model)
+        ]
         theirs = [self._origins(one.table.name, one.key) for one in found]
         are_ambiguous = not ours and len(set().union(*theirs)) > 1
         for one, origins in zip(found, theirs, strict=True):
@@ -132,6 +127,19 @@ class _Search:
                 yield one._replace(doubt="columns of that name refer to different tables")
             elif not (origins and ours) or origins & ours:
                 yield one
+
+    def _resembling(self, table: Table, model: Member, *, has_registry: bool) -> Iterator[Member]:
+        unlinked = f"no foreign key links it to {model.table.name}"
+        if _is_telling(model) and set(model.key) <= table.columns.keys():
+            yield Member(table, model.key, doubt=_doubt_of_namesake(table, model))
+        elif table.shard_key == model.key and any(map(stem_of, model.key)):
+            yield Member(table, model.key, doubt=unlinked)
+        elif not has_registry and len(table.primary_key) == 1 and _is_named_after(model.key, table):
+            yield Member(table, table.primary_key, doubt=unlinked)
+        elif _is_registry(model) and len(model.key) == 1:
+            for name in table.columns:
+                if is_named_after(name, model.table.bare_name) and not self._origins(table.name, (name,)):
+                    yield Member(table, (name,), doubt=unlinked)
 
     def _origins(self, table: str, columns: Names) -> set[tuple[str, Names]]:
         """Return the keys that the columns refer to, directly or through other keys."""
@@ -175,11 +183,11 @@ class _Search:
     def _dependent(self, table: Table, keys: list[ForeignKey]) -> Member:
         distinct = list({(key.columns, key.target.name, key.target_columns): key for key in keys}.values())
         certain = [key for key in distinct if not self.members[key.target.root].doubt]
-        if required := [key for key in certain if key.is_required]:
+        if required := [key for key in certain if key.is_required and not any(map(is_incidental, key.columns))]:
             return Member(table, owners=tuple(required))
         owners = [key for key in distinct if key.is_required] or distinct
         target = self.members[owners[0].target.root]
-        doubt = _doubt_through(target) or f"its rows refer to {target.table.name}, but can also exist without it"
+        doubt = _doubt_through(target) or f"its rows refer to those of {target.table.name}, but need not belong to them"
         return Member(table, owners=tuple(owners), doubt=doubt)
 
 
@@ -193,12 +201,24 @@ def _is_registry(member: Member) -> bool:
     return member.key == member.table.primary_key
 
 
-def _names(columns: Names, member: Member) -> bool:
-    """Whether a column is named after the member's table, as `company_id` is after `crm_companies`."""
-    stem = re.sub(r"_?id$", "", columns[0].lower())
-    spellings = stem, f"{stem}s", f"{stem}es", f"{stem[:-1]}ies"
-    table = f"_{member.table.bare_name.lower()}"
-    return len(columns) == 1 and bool(stem) and table.endswith(tuple(f"_{one}" for one in spellings))
+def _is_named_after(columns: Names, table: Table) -> bool:
+    return len(columns) == 1 and is_named_after(columns[0], table.bare_name)
+
+
+def _is_telling(member: Member) -> bool:
+    """Whether other columns of the key's name probably mean the tenant. That is not so for a table's `id` or `name`."""
+    if _is_registry(member) and len(member.key) == 1:
+        return names_tenant(member.key[0]) or _is_named_after(member.key, member.table)
+    return any(map(stem_of, member.key))
+
+
+def _could_hold(member: Member, model: Member) -> bool:
+    """Whether the types of the member's key can store the values of the model's key."""
+    types = ([one.table.columns[name].base_type for name in one.key] for one in (member, model))
+    return all(
+        ours == theirs or ours in ("text", "character varying", "bpchar") or {ours, theirs} <= {*INTEGERS, "numeric"}
+        for ours, theirs in zip(*types, strict=True)
+    )
 
 
 def _doubt_through(member: Member) -> str:
@@ -210,7 +230,7 @@ def _doubt_of_namesake(table: Table, model: Member) -> str:
         return f"it has {', '.join(model.key)}, but neither as its shard key nor in a foreign key to the tenant"
     if table.schema != model.table.schema or (_is_registry(model) and table.primary_key == model.key):
         return f"only the name of its shard key links it to {model.table.name}"
-    return _doubt_through(model)
+    return ""
 
 
 def _with_layout_doubt(member: Member) -> Member:
@@ -223,7 +243,7 @@ def _with_layout_doubt(member: Member) -> Member:
 
 def _views(schema: Schema, members: dict[str, Member]) -> list[Table]:
     """A view that has the tenant's columns counts too, because it may read the members through a function."""
-    keys = {member.key for member in members.values()} - {(), ("id",)}
+    keys = {member.key for member in members.values() if _is_telling(member)}
     held = {table.oid for table in schema.tables.values() if table.root in members}
     held |= {schema.tables[parent].oid for member in members.values() for parent in member.table.parents}
     held |= {view.oid for view in schema.views if any(set(key) <= view.columns.keys() for key in keys)}

@@ -113,8 +113,9 @@ def add_unowned_rows(connection: Connection, tenant: TenantRows, losses: Losses)
     for key in tenant.scope.schema.foreign_keys:
         member = tenant.scope.members.get(key.table.root)
         if member is not None and (rows := tenant.outsiders(key)):
-            keyless = f" AND {are_null(member.key, 't', 'OR')}" if member.key else ""
-            if found := count(connection, rows + keyless):
+            if member.key and not member.doubt:  # a row whose key names another tenant is certainly not omitted
+                rows += f" AND {are_null(member.key, 't', 'OR')}"
+            if found := count(connection, rows):
                 what = f"rows of {key.table.name} that refer to the tenant by {key.name} are not covered"
                 losses.add(Risk.UNOWNED_ROWS, f"{what}, because they have no single tenant: {found}")
 
