@@ -1,9 +1,11 @@
 """`tenant export`, `restore` and `erase` cover all of a tenant's rows, and no others."""
 
+import re
+import shlex
 import shutil
 import stat
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import count
 
 import psycopg
@@ -16,6 +18,7 @@ from shardforge.cli.main import app
 from shardforge.errors import DatabaseError
 from shardforge.losses import Losses
 from shardforge.tenant_data import changing, erasing, survey
+from tests.e2e.pages import blocks
 
 pytestmark = pytest.mark.costly
 
@@ -242,7 +245,7 @@ def beside(database, statement, work):
         writer.execute(statement)
         running = threads.submit(work)
         while not running.done() and not database.sql("SELECT 1 FROM pg_locks WHERE NOT granted"):
-            pass
+            wait([running], 0.05)
         assert not running.done(), running.result()
     return running.result()
 
@@ -389,3 +392,18 @@ def test_restore_from_a_backup_follows_changes_of_the_schema(tmp_path):
         assert shop.sql("SELECT words, (TABLE later), nextval('comment_id_seq') FROM remark WHERE id = 1") == [
             ("text", 8, 2)
         ]
+
+
+def test_the_commands_of_the_guide(server, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    shop = Database(server, "CREATE TABLE task (tenant_id int) WITH (shard_key = 'tenant_id')")
+    shop.sql("INSERT INTO task VALUES (42), (43)")
+    [then] = re.findall(r"as of (.*?),", shop.command("backup", "create", "backups").output)
+    [block] = blocks("guides/tenants.md", "sh", "Exporting, restoring and erasing a tenant")
+    lines = re.sub(r"'.*'", f"'{then}'", block).replace("/backups", "backups").splitlines()
+    shop.sql("INSERT INTO task VALUES (42)")
+    export, restore, erase = (shop.tenant(*shlex.split(line)[2:]) for line in lines)
+    assert "42.sql: 2 rows" in export
+    assert "2 rows now, 1 then" in restore
+    assert "erased: 1 row" in erase
+    assert shop.sql("TABLE task") == [(43,)]
