@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+import psycopg
 
 
 class Case(NamedTuple):
@@ -136,3 +138,41 @@ CASES = {
         tables("country", "author", f"city: {to('country')}", f"book: {to('author')}, {to('country')}"), None, {}, {}
     ),
 }
+
+PRICED = tables(
+    "org",
+    "status",
+    f"task: {to('org', kind='int')}, {to('status')}, {to('task', 'parent_id', 'bigint')}",
+    f"audit: {to('org', kind='bigint')}",
+    f"task_status: {to('task')}, {to('status')}",
+) + (
+    """CREATE INDEX task_x_idx ON task (x) INCLUDE (org_id); CREATE INDEX ON task (x, org_id);
+    INSERT INTO org SELECT generate_series(1, 100); INSERT INTO status VALUES (1);
+    INSERT INTO task SELECT g, '', CASE WHEN g <= 70 THEN 1 WHEN g <= 90 THEN g END, 1 FROM generate_series(1, 100) g;
+    INSERT INTO audit SELECT g, '', CASE WHEN g <= 10 THEN g END FROM generate_series(1, 100) g"""
+)
+
+_SCHEMA, _ROOT = '"s\r\\q :x %s"', '"\nDROP TABLE canary; --""\x1b[2J\u2028 tenant"'
+_COLUMN = '"o\'\\, \n""tenant_id"'
+HOSTILE = f"""
+    CREATE TABLE canary (); CREATE SCHEMA {_SCHEMA}; CREATE TABLE {_SCHEMA}.{_ROOT} (id int PRIMARY KEY);
+    CREATE TABLE {_SCHEMA}."Order" (id int CONSTRAINT {_ROOT.replace("tenant", "key")} PRIMARY KEY,
+        {_COLUMN} int NOT NULL REFERENCES {_SCHEMA}.{_ROOT});
+    CREATE TABLE "naïve'; --" ("select" int NOT NULL REFERENCES {_SCHEMA}.{_ROOT});
+    CREATE TABLE {_ROOT} ({_COLUMN} int REFERENCES {_SCHEMA}."Order")"""
+
+
+def statements_of(script: str) -> list[str]:
+    """The statements of the advice, which has one on each line."""
+    return [line for line in script.split("\n") if line and not line.startswith("--")]
+
+
+def said(script: str) -> str:
+    """The comments of the advice, as one line."""
+    return " ".join(word for line in script.split("\n") if line.startswith("--") for word in line[2:].split())
+
+
+def shard_keys(connection: psycopg.Connection[Any]) -> dict[str, str]:
+    """The tables that declare a shard key, by their bare names."""
+    rows = connection.execute("SELECT relname, reloptions FROM pg_class WHERE reloptions::text ~ 'shard_key'")
+    return {name: option.removeprefix("shard_key=") for name, [option] in rows}

@@ -14,6 +14,7 @@ import typer
 
 from shardforge import __version__
 from shardforge.cli import backup, certificates, cluster, shard, standby, tenant, tenant_data
+from shardforge.cli.advise import advise
 from shardforge.cli.demo import demo
 from shardforge.cli.exports import export
 from shardforge.cli.imports import import_files
@@ -153,6 +154,7 @@ app.command()(demo)
 app.command()(backup.restore)
 app.command()(salvage)
 app.command()(migrate)
+app.command()(advise)
 app.command("import")(import_files)
 app.command()(export)
 app.command()(recover)

@@ -48,6 +48,12 @@ def migrate(
     data_only: Annotated[
         bool, typer.Option("--data-only", help="Copy only the data. The roles and empty tables must already exist.")
     ] = False,
+    shard_by: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="Apply the shard keys that `advise` proposes for this tenant table, or auto."
+        ),
+    ] = None,
     skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Skip objects that cannot be created.")] = False,
     accept: Accept = None,
     pg_dump: Annotated[
@@ -97,7 +103,7 @@ def migrate(
             name = database or ("" if dsn else old.connection.info.dbname)
             left_out = Selection.named(old, exclude_schema or [], exclude_table or [])
             again = Selection.named(old, [], copy_again or []).relations
-            steps = Steps(old, remote.dsn(dsn), name, left_out, again, reverse_dsn, skip_errors, accept or ())
+            steps = Steps(old, remote.dsn(dsn), name, left_out, again, reverse_dsn, skip_errors, accept or (), shard_by)
             if check:
                 steps.check(
                     pg_dump,

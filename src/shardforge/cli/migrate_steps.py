@@ -13,6 +13,7 @@ from psycopg.conninfo import make_conninfo
 from shardforge.cli.output import fail
 from shardforge.losses import LossError, Losses
 from shardforge.migration import database, findings, way_back
+from shardforge.migration.layout import Layout
 from shardforge.migration.move import Move
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Say, Server
@@ -34,6 +35,10 @@ class Steps:
     reverse_dsn: str | None
     skip_errors: bool
     accept: Collection[str]
+    shard_by: str | None
+
+    def _layout(self) -> Layout | None:
+        return None if self.shard_by is None else Layout(self.source, self.shard_by)
 
     def target(self) -> Server:
         """Connect to the target database."""
@@ -52,7 +57,7 @@ class Steps:
         """Check whether the migration would work. Exits with code 1 if something blocks it or would be lost."""
         from shardforge.embedded import EmbeddedClient  # imported lazily, since it loads the whole server
 
-        trial, cluster, dsn = Trial(self.source, self.left_out), None, self.reverse_dsn
+        trial, cluster, dsn = Trial(self.source, self.left_out, self._layout()), None, self.reverse_dsn
         with ExitStack() as stack:
             if has_cluster:
                 cluster = stack.enter_context(closing(Server("the cluster", self.cluster_dsn)))
@@ -69,6 +74,8 @@ class Steps:
             typer.echo(line)
         if trial.wanted:
             typer.echo(f"{trial.made} of {trial.wanted} roles and objects can be created in ShardForge.")
+        if trial.layout_summary:
+            typer.echo(trial.layout_summary)
         losses = Losses(self.accept)
         findings.report(trial.found, losses)
         try:
@@ -81,6 +88,7 @@ class Steps:
 
     def move(self, pg_dump: Path | None, *, data_only: bool) -> None:
         """Create the target database if it does not exist, and migrate into it."""
+        layout = self._layout()
         with closing(Server("the cluster", self.cluster_dsn)) as cluster:
             if self.name and not database.exists(cluster, self.name):
                 found = database.create(self.source, cluster, self.name, anyhow=self.skip_errors)
@@ -90,7 +98,7 @@ class Steps:
                 for line in findings.lines(found, "Left out"):
                     typer.echo(line)
         with self._sides() as sides:
-            Move(sides).run(pg_dump, self.again, data_only=data_only)
+            Move(sides, layout).run(pg_dump, self.again, data_only=data_only)
         typer.echo(
             "Changes are now being replicated. When ready, stop the application's writes and rerun with --finish."
         )

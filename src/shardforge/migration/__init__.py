@@ -11,6 +11,7 @@
     tables          their tables and keys; `selection` excludes some, and `rows` hashes and copies their rows
     findings        reports problems to the user; `obstacles` checks both servers for them
     schema          recreates the objects that pg_dump describes, along with `roles` and the `database` itself
+    layout          --shard-by, which gives the empty tables their shard keys
     drift           detects later changes to those objects that were made on only one side
     large_objects   copies and compares large objects, in either direction
     progress        waits for the subscription

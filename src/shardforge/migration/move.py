@@ -22,6 +22,7 @@ from shardforge.errors import QueryError
 from shardforge.migration import database, drift, large_objects, obstacles, roles, rows, schema, workspace
 from shardforge.migration.comparison import Comparison
 from shardforge.migration.findings import Finding, lines, listed, refuse, report
+from shardforge.migration.layout import Layout
 from shardforge.migration.progress import Progress
 from shardforge.migration.sides import Sides, only
 from shardforge.migration.tables import SENDS_GENERATED_SINCE, Table, relations_of
@@ -42,9 +43,9 @@ _SUBSCRIBED: Final = f"""c.oid IN (
 class Move:
     """Migrates one database from the source to the cluster."""
 
-    def __init__(self, sides: Sides) -> None:
+    def __init__(self, sides: Sides, layout: Layout | None = None) -> None:
         self._sides, self._source, self._target, self._echo = sides, sides.source, sides.target, sides.say
-        self._progress = Progress(sides)
+        self._progress, self._layout = Progress(sides), layout
 
     def run(self, pg_dump: Path | None, again: Collection[str], *, data_only: bool) -> None:
         """Copy the schema and the rows, then compare both sides. `again` names the tables to copy again."""
@@ -52,6 +53,11 @@ class Move:
         if target.subscribes(MOVE):
             self._echo("Resuming the migration.")
             target.rows(workspace.CREATE)
+            # Each table commits on its own, because one that already has rows is rewritten beside the subscription.
+            failures = self._lay_out()
+            refuse(() if sides.skip_errors else failures, "Use --skip-errors to migrate without these shard keys.")
+            self._tell(failures)
+            sides.read_tables()
         else:
             self._create_schema(pg_dump, data_only=data_only)
         tables = {name: table for name, table in sides.moving().items() if table.publication}
@@ -91,6 +97,8 @@ class Move:
         with target.connection.transaction():
             target.connection.execute(f"{workspace.DROP}; {workspace.CREATE}")
             failures = schema.define(target.connection, definitions)
+            created = len(definitions) - len(failures)
+            failures += self._lay_out()
             refuse(() if sides.skip_errors else failures, "Nothing was changed. Use --skip-errors to migrate the rest.")
             report(failures, sides.losses)
             sides.check_losses("Nothing was copied.")
@@ -102,8 +110,16 @@ class Move:
         sides.remember(RETURNED, "")
         sides.remember(large_objects.MIRRORED, "")
         self._tell(failures)
-        self._echo(f"Created {len(definitions) - len(failures)} roles and objects.")
+        self._echo(f"Created {created} roles and objects.")
         sides.read_tables()
+
+    def _lay_out(self) -> list[Finding]:
+        """Set the shard keys that were asked for and are still missing, and return the failures."""
+        if self._layout is None:
+            return []
+        summary, steps = self._layout.missing(self._target.connection, self._sides.left_out)
+        self._echo(summary)
+        return schema.define(self._target.connection, steps)
 
     # ---- copying ---------------------------------------------------------------------------------
 

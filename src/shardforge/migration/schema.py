@@ -40,7 +40,7 @@ def definitions(source: Server, target: Server, pg_dump: Path | None, selection:
 
 
 def define(connection: Connection, objects: list[Definition]) -> list[Finding]:
-    """Create the objects in the connection's open transaction, and return a finding for each one that fails."""
+    """Create the objects, and return a finding for each one that fails. Outside a transaction, each one commits."""
     failures = []
     for what, statements, needed in objects:
         try:

@@ -15,6 +15,7 @@ import psycopg
 from shardforge.errors import QueryError
 from shardforge.migration import database, obstacles, roles, rows, schema
 from shardforge.migration.findings import Finding
+from shardforge.migration.layout import Layout
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server, reason_of
 from shardforge.migration.tables import Table, tables_of
@@ -27,12 +28,13 @@ SAMPLE_ROWS: Final = 100
 class Trial:
     """Collects the findings of one `--check` run."""
 
-    def __init__(self, source: Server, left_out: Selection) -> None:
-        self._source, self._left_out = source, left_out
+    def __init__(self, source: Server, left_out: Selection, layout: Layout | None = None) -> None:
+        self._source, self._left_out, self._layout = source, left_out, layout
         self._tables = left_out.others(tables_of(source))
         self.found = [*obstacles.check_server(source), *obstacles.of_tables(source, self._tables, left_out)]
         self.wanted = self.made = 0
         """The number of roles and objects on the source, and the number that could be created."""
+        self.layout_summary = ""
 
     def try_definitions(self, scratch: Server, cluster: Server | None, pg_dump: Path | None, *, skips: bool) -> None:
         """Create the database on an empty node. With `skips`, an object that cannot be created is not blocking."""
@@ -49,6 +51,9 @@ class Trial:
             with trial.connection.transaction():
                 failures = schema.define(trial.connection, objects)
             self.wanted, self.made = len(objects), len(objects) - len(failures)
+            if self._layout is not None:
+                self.layout_summary, steps = self._layout.missing(trial.connection, self._left_out)
+                failures += schema.define(trial.connection, steps)
             self.found += [one._replace(blocks=one.blocks and not skips) for one in locale_findings + failures]
             blocked, made = {one.what for one in self.found if one.blocks}, tables_of(trial)
             tables = [table for name, table in self._tables.items() if name in made and f"table {name}" not in blocked]
