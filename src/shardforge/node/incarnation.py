@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from shardforge.adapters import logs
 from shardforge.config import ColumnsConfig
@@ -18,6 +19,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
 from shardforge.node.environment import Environment
+from shardforge.node.erasure import Cleaner
 from shardforge.node.reloading import read_first_password
 from shardforge.node.standby import replayed_us
 from shardforge.node.unreadable import unreadable_job
@@ -30,10 +32,11 @@ from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.passwords import secret_of
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.columnar.copy import ColumnarCopy
+from shardforge.sql.columnar.copy import ColumnarCopy, remove_copy
 from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
+from shardforge.sql.ddl.erasure import Scope
 from shardforge.sql.session.background.analysis import summarize
 from shardforge.sql.session.background.conversions import Conversions
 from shardforge.sql.session.background.library_checks import LibraryChecks
@@ -54,6 +57,8 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store, join_store
 
+_COLUMNS: Final = "columns"
+
 
 def _statements(instance: Instance) -> int:
     return sum(way.taken for way in instance.telemetry.ways.values())
@@ -61,28 +66,39 @@ def _statements(instance: Instance) -> int:
 
 def _columnar(
     instance: Instance, config: ColumnsConfig, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
-) -> ColumnarQueries:
-    """Build the service that runs large queries on a columnar copy of the tables.
+) -> tuple[ColumnarQueries, Keeper | None]:
+    """Build the service that runs large queries on a columnar copy of the tables, and the keeper of that copy.
 
     A machine's first process owns the copy, and its other processes share it. Nothing is loaded or copied until there
     is a large table.
     """
     catalog, clock, spill = instance.catalog, instance.clock, instance.spill
     if machine is not None:
-        return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
-    directory = None if spill.directory is None else spill.directory / "columns"
+        shared = SharedCopy(machine, catalog, store.membership, clock, config, spill)
+        return ColumnarQueries(shared, instance.telemetry), None
+    directory = None if spill.directory is None else spill.directory / _COLUMNS
     copy = ColumnarCopy(catalog, workers, store.services.blocking, clock, config, directory, spill, instance.budget)
     instance.budget.users["columns"] = lambda: copy.memory
     keeper = Keeper(copy, catalog, workers, instance.usage, clock, renewer.commits, renewer.resting)
     keeper.start(instance.tasks)
     _ = instance.tasks.spawn(CopyService(copy, catalog, store.membership).run(), "columnar service")
-    return ColumnarQueries(copy, instance.telemetry)
+    return ColumnarQueries(copy, instance.telemetry), keeper
+
+
+async def _erase_copies(instance: Instance, keeper: Keeper | None, vectors: VectorIndexes, scope: Scope) -> None:
+    """Remove the files that are derived from rows and may hold deleted ones."""
+    if keeper is not None:
+        await keeper.erase()
+    elif instance.spill.directory is not None:  # the copy may have been enabled in an earlier run
+        await instance.blocking.run(partial(remove_copy, instance.spill.directory / _COLUMNS))
+    await vectors.erase(scope.vector_tables)
 
 
 class Incarnation:
     """One period of membership on the roster. Create it with `begin`."""
 
-    def __init__(self, store: Store, instance: Instance) -> None:
+    def __init__(self, store: Store, instance: Instance, erase_copies: Cleaner) -> None:
+        self.erase_copies = erase_copies
         self.store = store
         self.instance = instance
 
@@ -156,12 +172,13 @@ class Incarnation:
             store, catalog, partial(summarize, instance), further, clock, partial(_statements, instance)
         )
         instance.renewer = renewer = Renewer(store, catalog, clock, examiner, enabled=config.sql.auto_analyze)
+        keeper: Keeper | None = None
         if config.columns.enabled:
-            instance.columnar = _columnar(instance, config.columns, store, workers, renewer, machine)
+            instance.columnar, keeper = _columnar(instance, config.columns, store, workers, renewer, machine)
         Purger(catalog, store).start(instance.tasks)
         renewer.start(instance.tasks)
         _ = instance.start(unreadable_job(host, instance))
-        incarnation = cls(store, instance)
+        incarnation = cls(store, instance, partial(_erase_copies, instance, keeper, vectors))
         await undone_by(LibraryChecks(instance).begin(), incarnation.end)
         await undone_by(incarnation._prepare_logins(), incarnation.end)
         return incarnation

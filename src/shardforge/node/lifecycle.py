@@ -35,10 +35,12 @@ from shardforge.cluster.rebalance import Balance
 from shardforge.errors import TransactionError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
+from shardforge.node.controller.erasures import Erasures
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.splits import ANNOUNCE
 from shardforge.node.controller.supervisor import Founders, Supervisor
 from shardforge.node.environment import Environment
+from shardforge.node.erasure import ProcessErasure
 from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
@@ -122,6 +124,7 @@ class Lifecycle:
             lambda: [node for node, first in peering.book.machines.items() if first == services.host.node],
         )
         self._live = live
+        self._directory = directory
         self._environment = environment
         self._backups: ScheduledBackups | None = None
         self._cluster_id = cluster_id
@@ -218,8 +221,13 @@ class Lifecycle:
             incarnation.store.start(self._backups.job())
             self._follower = Follower(incarnation.instance, self._environment.open_followed)
             incarnation.store.start(self._follower.job())
+            ProcessErasure(incarnation.store, incarnation.erase_copies, self._directory, incarnation.instance.tasks)
+            incarnation.store.start(Erasures(incarnation.store, self._node_ids, record_event).job())
             self._sessions.serve(incarnation.instance)
             self._record_first_attempt(None)
+
+    def _node_ids(self) -> list[NodeId]:
+        return sorted({self._host.node, *(node for node, _ in self._peering.book.nodes)})
 
     async def _wait_while_excluded(self) -> None:
         while self._links.excluded:

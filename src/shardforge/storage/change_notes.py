@@ -98,6 +98,8 @@ class ChangeNotes:
         self._notes_newest = 0
         self._floor_bound = 0
         """An upper bound on the unknown floor, as supplied by `bound`, or 0. The next batch stores it in the head."""
+        self._dropped_newest = 0
+        """The newest timestamp among the notes that `dropping_writes` has dropped. No floor may be lower."""
         self._pending_note = b""
         self._pending_newest = 0
         self._pending_head: _Head | None = None
@@ -133,6 +135,21 @@ class ChangeNotes:
                 self._pending_note = note
         if self._pending_head is not None:
             writes.append((_HEAD, _encode(self._pending_head)))
+        return writes
+
+    def dropping_writes(self, keys: list[bytes], newest: int, stretches: Sequence[Stretch]) -> list[Write]:
+        """Like `writes`, but remove all notes, which contain the keys of deleted rows, and raise the floor instead."""
+        self.writes(keys, newest, stretches)
+        head = self._pending_head or self._head
+        assert head is not None, "the first batch starts the notes"
+        covered = [newest, self._notes_newest, *head[2], *[stretch[0] for stretch in stretches]]
+        self._dropped_newest = max(self._dropped_newest, max(covered))
+        self._floor_bound = 0  # it is in the head
+        self._pending_note, self._pending_page = b"", True
+        self._pending_head = (max(head[0], self._dropped_newest), head[1], [])
+        stored = [*_NOTE_KEYS, *[_PAGE + _slot(at) for at in range(len(head[2]))]]
+        writes: list[Write] = [(key, None) for key in stored]
+        writes.append((_HEAD, _encode(self._pending_head)))
         return writes
 
     def _note(self, written: list[bytes], newest: int, stretches: Sequence[Stretch]) -> bytes:
@@ -185,7 +202,7 @@ class ChangeNotes:
 
         The caller guarantees that no version written before that call is later than `timestamp`.
         """
-        self._floor_bound = timestamp
+        self._floor_bound = max(timestamp, self._dropped_newest)
 
     def changed_spans(self, after: int, start: bytes) -> Changed:
         """Return the first spans of user keys from `start` that may have versions later than `after`. May yield."""

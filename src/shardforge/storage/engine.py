@@ -328,6 +328,14 @@ class Engine(Readable, Protocol):
         """Reclaim the space of deleted keys in the span. Raises NoSpaceError if compaction needs more free space."""
         ...
 
+    def erase_in_steps(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[bool]:
+        """Remove from all files what has been deleted in these spans of versions, and in all other kinds of keys.
+
+        Each step blocks. It yields True if a reader still uses the old data, so that the caller should pause. Raises
+        the same errors as `compact`.
+        """
+        ...
+
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
         """Flush, and estimate how many bytes the files still hold for each of these deleted spans. Blocks."""
         ...

@@ -375,6 +375,10 @@ class MemoryEngine:
     def compact(self, start: bytes, end: bytes) -> None:
         """Do nothing, because deleted keys take no space."""
 
+    def erase_in_steps(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[bool]:
+        """Return no steps, because deleted keys leave nothing behind."""
+        return iter(())
+
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
         """Return zeros, because deleted keys take no space."""
         return [0] * len(spans)

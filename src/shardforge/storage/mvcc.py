@@ -9,6 +9,7 @@
     q <txn id:8>                  a parcel: all intents of a small transaction, stored as one pair
     r <timestamp:8>               a receipt: results of single-row autocommit changes; both halves of a split keep it
     a                             the applied index, and any other state that the replica stores with it
+    b                             the erasure mark: the timestamp up to which deleted values have been collected
     k                             the GC threshold: the oldest timestamp at which reads are complete
     d                             the shard's span and epoch, once they differ from those that it was created with
     e <generation:8> <prefix>     user keys under the prefix may have garbage; "e" alone holds the recent generation
@@ -47,6 +48,7 @@ from shardforge.storage.engine import Engine, Outline, Pair, Reader, Write
 from shardforge.storage.rocksdb.large_values import is_stub
 
 APPLIED_KEY: Final = b"a"
+ERASURE_KEY: Final = b"b"
 _DESCRIPTION_KEY: Final = b"d"
 DIRT: Final = (b"e", b"f")
 """The engine span of the dirty prefixes, under which user keys may have garbage."""

@@ -247,6 +247,8 @@ class DiskFiles(ShardFiles):
         self._note = self._folder.path / KEPT
         self._quarantine_lock = threading.Lock()
         """Prevents a delayed `store_quarantine` from undoing `accept_loss`."""
+        self._copy_lock = threading.Lock()
+        """A flush and an erasure may both write the catalog's copy."""
         self._chosen: Engine | None = None
         """The staged engine most recently recorded in metadata.toml. Its folder must not be removed."""
         self._child: DiskFiles | None = None
@@ -435,12 +437,13 @@ class DiskFiles(ShardFiles):
 
     def copy_catalog(self, engine: Engine, since: int) -> None:
         """Write a backup copy of the catalog, unless the existing copy is recent enough."""
-        try:
-            if index_of(self._files, self._folder.path) >= since:
-                return
-        except DamageError as error:
-            self._directory.repaired.append(f"{error.message}. It was rewritten")
-        write_copy(self._files, self._folder.path, engine)
+        with self._copy_lock:
+            try:
+                if index_of(self._files, self._folder.path) >= since:
+                    return
+            except DamageError as error:
+                self._directory.repaired.append(f"{error.message}. It was rewritten")
+            write_copy(self._files, self._folder.path, engine)
 
     def record(self, shard: ShardDescriptor, replicas: tuple[NodeId, ...]) -> None:
         """Write the shard's description into metadata.toml."""

@@ -261,15 +261,25 @@ class GarbageCollector:
 
     def _has_left(self, leader: Leader, until: Timestamp) -> bool:
         """Whether a shard may still have garbage from commits up to `until`."""
-        shard, span = leader.replica.id, leader.descriptor.span
+        shard = leader.replica.id
         if leader.unqueued_until or leader in self._sweeping or shard in self._unswept or shard in self._with_stones:
             return True
-        if self._unsorted or shard in self._ripe or leader.closed_below(until) < until:
+        return shard in self._ripe or leader.closed_below(until) < until or self._has_queued(leader, until)
+
+    def hurry(self, leader: Leader, until: Timestamp) -> bool:
+        """Give up the stepping stones, and return whether a shard's queue has no more entries up to `until`."""
+        self._unneeded_stones = len(self._stones)
+        ripe = self._ripe.get(leader.replica.id, [])
+        return not self._has_queued(leader, until) and all(entry.since > until for entry in ripe)
+
+    def _has_queued(self, leader: Leader, until: Timestamp) -> bool:
+        if self._unsorted:
             return True
         # The queue is only roughly ordered. An entry that is missed here is still collected, unless the tenure ends.
         for entry in islice(leader.garbage, SORTED_A_TURN):
             if entry.since <= until:
                 return True
+        span = leader.descriptor.span
         return any(entry.since <= until and entry.key in span for _, entry in self._stones)
 
     def _requeue_stones(self) -> None:

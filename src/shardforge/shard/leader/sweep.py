@@ -11,10 +11,11 @@ a sweep removes many keys, it keeps one in STONES until compaction, as a *steppi
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
-from shardforge.ids import Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import each, run_preemptible, yield_point
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Collect, Outcome
@@ -36,14 +37,19 @@ def is_stone(key: bytes, seed: int) -> bool:
 class Sweep:
     """One incremental pass over the spans that are dirty when it starts."""
 
-    def __init__(self, replica: Replica, until: Timestamp, seed: int, pairs_max: int) -> None:
-        """Sweep for unqueued garbage from commits up to `until`. `seed` seeds the choice of stepping stones."""
+    def __init__(
+        self, replica: Replica, until: Timestamp, seed: int, pairs_max: int, spans: Sequence[Bounds] | None = None
+    ) -> None:
+        """Sweep for unqueued garbage from commits up to `until`. `seed` seeds the choice of stepping stones.
+
+        If `spans` is given, they are scanned instead of the dirty spans.
+        """
         self.retained = Timestamp(0)
         """The horizon at which the garbage that this sweep had to retain becomes collectable, or 0 if there is none."""
         self.left_stones = False
         """Whether garbage below the horizon may remain."""
         self._replica = replica
-        self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds))
+        self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds) if spans is None else spans)
         self._until = until
         self._seed = seed
         self._pairs_max = pairs_max

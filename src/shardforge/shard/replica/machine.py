@@ -298,7 +298,8 @@ class StateMachine:
     def _batch(self, application: Application, index: int) -> Batch:
         """Return the finished batch, including the change notes for its keys and the record of its term."""
         writes = application.finish(index)
-        for write in self.notes.writes(application.keys, application.newest, application.stretches):
+        noting = self.notes.dropping_writes if application.drops_notes else self.notes.writes
+        for write in noting(application.keys, application.newest, application.stretches):
             writes.insert(1, write)  # before any large value, as `finish` explains
         if application.term != self._stamped_term:
             stamp = application.first_timestamp()

@@ -36,6 +36,7 @@ from shardforge.shard.disk.full_disk import is_damage, stores_values
 from shardforge.shard.disk.split import Division, division
 from shardforge.shard.replica.compaction import Compactor
 from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.erasure import Eraser
 from shardforge.shard.replica.flushing import Flusher
 from shardforge.shard.replica.log_writer import LogWriter
 from shardforge.shard.replica.machine import STEP_BYTES, Opened, StateMachine
@@ -94,6 +95,7 @@ class Replica:
         self._close_task: asyncio.Task[None] | None = None
         self.flusher = Flusher(machine, context, group, self.wake, self.fail)
         self.compactions = Compactor(machine, context, self.flusher.failed, self._check_engine_soon)
+        self.eraser = Eraser(machine, group, self._writer, context, self._check_engine_soon, self.flusher.failed)
         self.repair = Repair(machine, group, context, self.wake, self._skip, self._on_repaired)
 
     @property
@@ -227,6 +229,7 @@ class Replica:
         await self.repair.close()
         if self._pump is not _Pump.OFF:
             await self._halted.wait()
+        await self.eraser.stop()
         await self.compactions.stop()
         await self.flusher.wait_until_idle()
         self._stop(ConsensusError(f"shard {self.id} is closed"))
@@ -242,6 +245,7 @@ class Replica:
                 task.cancel()
         self.flusher.kill()
         self.compactions.kill()
+        self.eraser.kill()
         self._stop(ConsensusError(f"shard {self.id} was killed"))
 
     # ---- the pump --------------------------------------------------------------------------------
@@ -305,6 +309,8 @@ class Replica:
             await self.repair.write(partial(self.machine.wait_for_engine, 0))
         if not self.repair.needs_log and (cut_to := self.flusher.take_truncation_index()):
             await self._writer.cut(cut_to)
+        if not self.repair.needs_log:
+            await self.eraser.work()
         if self._record_due:
             await self.repair.write(lambda: self._with.blocking.run(lambda: self.machine.record(self.group.nodes)))
             self._record_due = False
@@ -378,6 +384,7 @@ class Replica:
                 self._with.passes.sync(self, descriptor)
 
     async def _store_snapshot(self, ready: Ready, snapshot: Snapshot) -> None:
+        await self.eraser.stop()
         await self.compactions.stop()
         await self.flusher.wait_until_idle()
         await self.repair.give_way(partial(self.group.install, snapshot))
@@ -558,6 +565,7 @@ class Replica:
     def _on_repaired(self) -> None:
         """Announce that a healthy engine has replaced the corrupt one, so that readers retry."""
         self.flusher.installed()
+        self.eraser.forget()
         self._changed()
 
     @property

@@ -27,7 +27,7 @@ from shardforge.encoding.accounts import account_of
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
-from shardforge.shard.state import absorbing
+from shardforge.shard.state import absorbing, erasure
 from shardforge.shard.state.command import (
     NOTHING_APPLIED,
     WINDOW_RECORD,
@@ -44,6 +44,7 @@ from shardforge.shard.state.command import (
     CommitEach,
     CommitRecord,
     Enrol,
+    Erase,
     Forget,
     Fragment,
     Ingest,
@@ -148,7 +149,7 @@ class Application:
         """The indexes whose versions are among the `cleared` spans."""
         self.files: list[Ingest] = []
         """The files to link into the engine before the batch is written. Linking them is idempotent."""
-        self.has_pieces = False
+        self.has_pieces = self.drops_notes = False
         self.versions: list[Versions] = []
         """The parts of `batch` that are versions."""
         self.keys: list[bytes] = []
@@ -357,6 +358,10 @@ class Application:
 
     def _soil(self, command: Soil) -> Outcome:
         self.dirt = self.dirt.widened(command.prefixes, self.batch)
+        return _APPLIED
+
+    def _erase(self, command: Erase) -> Outcome:
+        self.dirt, self.drops_notes = erasure.put_mark(command, self.dirt, self.batch), True
         return _APPLIED
 
     def _window(self, command: Window) -> Outcome:
@@ -573,6 +578,7 @@ _APPLY: dict[type[Any], Callable[[Application, Any], Outcome]] = {
     Collect: Application._collect,
     Age: Application._age,
     Soil: Application._soil,
+    Erase: Application._erase,
     Window: Application._window,
     Clear: Application._clear,
     Split: Application._split,

@@ -17,6 +17,7 @@ one call, and a *receipt* stores the results of a batch of them.
     Age            forgets the dirty prefixes whose garbage has been collected (`dirty_prefixes`)
     Soil           marks prefixes as dirty, because an ingested file replaced versions there
     Clear          removes all versions in spans that are no longer used
+    Erase          marks the state as free of deleted values, so that the replicas clean their files (`erasure`)
     Window         raises the upper bound of the timestamp oracle (meta shard)
     Split          makes the shard's upper part a new shard (`split`); always alone in its entry
     BeginMerge     starts a merge attempt, after which late commands of earlier attempts are rejected
@@ -335,7 +336,18 @@ class Soil(msgspec.Struct, frozen=True, array_like=True, tag=32):
     prefixes: Sequence[bytes]
 
 
-Command = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age | Soil
+class Erase(msgspec.Struct, frozen=True, array_like=True, tag=33):
+    """Records that what was deleted up to a timestamp has been collected in the spans of an erasure. Since 0.7."""
+
+    until: Timestamp
+    epoch: int
+    merge_attempt: int
+    """The shard's epoch and its latest merge attempt when the collection began."""
+    keeps_keys: bool = False
+    """Whether the keys of some deleted rows remain, because the next incremental backup needs them."""
+
+
+Command = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age | Soil | Erase
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):

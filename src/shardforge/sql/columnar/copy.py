@@ -18,8 +18,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import shutil
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -174,8 +175,10 @@ class ColumnarCopy:
             self._failed_at.clear()
             database, self._database, self.stored = self._database, None, {}
             if database is not None:
-                self.was_stored &= not remove
                 await database.close(remove=remove)
+            if remove and self._directory is not None:  # an earlier run's file may not have been opened
+                await self._blocking.run(partial(remove_copy, self._directory))
+            self.was_stored &= not remove
 
     async def is_worth_shrinking(self) -> bool:
         """Whether the file is large enough to be worth shrinking."""
@@ -563,6 +566,12 @@ class ColumnarCopy:
                 if overlay is not None:
                     overlays.append(overlay)
             return database, await database.reader(overlays)
+
+
+def remove_copy(directory: Path) -> None:
+    """Delete the files of a copy that is not open, if there are any. Blocks. Raises OSError."""
+    with suppress(FileNotFoundError):
+        shutil.rmtree(directory)
 
 
 def is_expected(error: Exception) -> bool:

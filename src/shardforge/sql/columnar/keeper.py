@@ -93,6 +93,9 @@ class Keeper:
         self._commits_at_survey = -1
         """The commit counts at the last round, the last fold and the last survey for large tables."""
         self._fold_at, self._shrunk_at = copy.now() + FOLD_SECONDS, copy.now()
+        self._is_kept = asyncio.Event()
+        """Cleared while an erasure is waiting for the copy to be discarded."""
+        self._is_kept.set()
         self._was_quiet = False
         """Whether some round since the last fold saw no commit."""
 
@@ -103,11 +106,18 @@ class Keeper:
         job = Job("columnar copy", Lifetime.INCARNATION, self._round, TICK_SECONDS, end=self._stop_survey)
         _ = self._coordinator.client.host.jobs.start(job, owner)
 
+    async def erase(self) -> None:
+        """Have the next round discard the copy. DuckDB's free blocks keep deleted rows, even of dropped tables."""
+        self._is_kept.clear()
+        await self._is_kept.wait()
+
     async def _round(self) -> None:
         copy = self._copy
+        if not self._is_kept.is_set():
+            await self._discard_copy("it may hold erased values")
+            self._is_kept.set()
         if copy.is_open and (copy.damaged or copy.lacks_space() or copy.is_too_large):
-            await self._discard_copy()
-            self._commits_at_survey = -1
+            await self._discard_copy(self._why_unfit())
         commits = self._commits()
         quiet, self._seen = commits == self._seen, commits
         self._was_quiet |= quiet
@@ -124,11 +134,15 @@ class Keeper:
             self._commits_at_survey = -1 if await self._shrink() else self._commits_at_survey
             self._shrunk_at = copy.now()
 
-    async def _discard_copy(self) -> None:
-        reason = "vector indexes need its memory"
-        if self._copy.damaged or self._copy.lacks_space():
-            reason = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
-        log.info("discarding the columnar copy because %s", reason)
+    def _why_unfit(self) -> str:
+        if self._copy.damaged:
+            return "it cannot be read"
+        return "the disk is nearly full" if self._copy.lacks_space() else "vector indexes need its memory"
+
+    async def _discard_copy(self, reason: str) -> None:
+        if self._copy.is_open:
+            log.info("discarding the columnar copy because %s", reason)
+        self._commits_at_survey = -1
         await self._stop_survey()
         await self._copy.close(remove=True)
         self._tables.mark_all_unchecked()

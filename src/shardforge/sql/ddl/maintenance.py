@@ -2,7 +2,7 @@
 
 Old row versions are garbage-collected in the background, so VACUUM only validates its arguments. ANALYZE stores new
 statistics (`sql.statistics`). Outside a transaction block, each table is analyzed in its own transaction
-(`commands.concurrently`).
+(`commands.concurrently`). VACUUM FULL analyzes too, because statistics quote rows, and then requests an `erasure`.
 
 Source: PostgreSQL 15, src/backend/commands/{vacuum,analyze}.c.
 """
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualTable
@@ -35,7 +35,7 @@ from shardforge.sql.statistics.analysis import Analysis
 from shardforge.sql.statistics.sampling import Sampler
 
 _WORKERS_MAX: Final = 1024
-_OPTIONS: Final = {"analyze", "skip_locked"} | ignored_options("VACUUM, ANALYZE")
+_OPTIONS: Final = {"analyze", "full", "skip_locked"} | ignored_options("VACUUM, ANALYZE")
 
 
 class Target(NamedTuple):
@@ -54,8 +54,16 @@ def command_tag(node: Node) -> str:
     return "VACUUM" if node.get("is_vacuumcmd") else "ANALYZE"
 
 
+def is_full(node: Node) -> bool:
+    """Whether a statement is VACUUM FULL."""
+    options = [option["DefElem"] for option in node.get("options", [])]
+    return bool(node.get("is_vacuumcmd")) and any(one["defname"] == "full" and is_on(one) for one in options)
+
+
 async def vacuum(ddl: Ddl, node: Node) -> str:
     """Execute VACUUM or ANALYZE for all tables in a single transaction."""
+    if is_full(node):  # an erasure covers only what has been committed
+        raise TransactionError("VACUUM cannot run inside a transaction block", "25001")
     for target in targets(ddl, node):
         await analyze(ddl, node, target)
     return command_tag(node)
@@ -95,11 +103,11 @@ def targets(ddl: Ddl, node: Node) -> list[Target]:
                 raise QueryError(f'column "{name}" of relation "{table.name}" does not exist', "42703")
         for one in with_partitions(ddl.catalog, table):
             tables.append(one)
-            columns[one.id] = names
+            columns[one.id] = () if "full" in given else names
     if not node.get("rels"):
         tables = list(ddl.catalog.tables())
     allowed = list(maintainable(ddl, tables, word))
-    if is_vacuum and "analyze" not in given:
+    if is_vacuum and not given & {"analyze", "full"}:
         return []
     return [Target(table, columns.get(table.id, ()), "skip_locked" in given, table.id in named) for table in allowed]
 

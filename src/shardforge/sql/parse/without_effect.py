@@ -47,7 +47,7 @@ WITHOUT_EFFECT: Final = {
     "COPY": Clause(options="freeze"),
     "EXPLAIN": Clause(options="verbose buffers timing summary settings wal memory serialize"),
     "VACUUM, ANALYZE": Clause(
-        options="verbose full freeze disable_page_skipping index_cleanup process_toast truncate parallel"
+        options="verbose freeze disable_page_skipping index_cleanup process_toast truncate parallel"
         " process_main buffer_usage_limit skip_database_stats only_database_stats"
     ),
     "CLUSTER, REINDEX": Clause(options="verbose"),

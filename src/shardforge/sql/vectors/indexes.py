@@ -51,6 +51,8 @@ class VectorIndexes:
         self._around = VectorIndexContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
         self._limit = config.memory
         self._indexes: dict[Definition, VectorIndex] = {}
+        self._erasing: set[Definition] = set()
+        """The indexes that must not be opened, because their files are about to be removed."""
         self._cleanup_tasks = Tasks()
         self._closed = False
         self._is_standalone = catalog.coordinator.client.is_alone
@@ -93,9 +95,26 @@ class VectorIndexes:
 
         Return None if the catalog has no such index.
         """
-        if definition not in self._indexes and definition in self._defined:
+        if definition not in self._indexes and definition in self._defined and definition not in self._erasing:
             self._indexes[definition] = VectorIndex(self._around, *self._defined[definition])
         return self._indexes.get(definition)
+
+    async def erase(self, tables: Collection[int]) -> None:
+        """Rebuild the indexes of the tables with these oids, whose graphs keep deleted vectors. Raises OSError."""
+        await self._cleanup_tasks.join()  # the files of dropped indexes
+        erased = [one for place, definitions in self._by_table.items() if place[1] in tables for one in definitions]
+        self._erasing.update(erased)
+        try:
+            closed = [self._indexes.pop(one) for one in erased if one in self._indexes]
+            for index in closed:
+                await index.close()
+            if (directory := self._around.directory) is not None:
+                kept = [one for one in self._defined if one not in self._erasing]
+                await self._around.blocking.run(partial(files.remove_others, directory, kept))
+        finally:
+            self._erasing.clear()
+        for index in closed:
+            self._kept(index.definition)
 
     def progress(self) -> list[IndexProgress]:
         """Return the progress of the indexes that are being built."""

@@ -19,13 +19,14 @@ from typing import Final
 
 import rocksdict
 
+from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
 from shardforge.storage.batches import Batch, Versions, pairs_of, size_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, DataFile, EngineError, Removals, Write
 from shardforge.storage.files import FULL_SYNC, OS_FILES, matching, no_space
-from shardforge.storage.rocksdb import waits
+from shardforge.storage.rocksdb import erasure, waits
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import link_flushed, new_anchor, remove_anchor, remove_logs
 from shardforge.storage.rocksdb.errors import failure
@@ -361,10 +362,15 @@ class RocksEngine(RocksReader):
     def compact(self, start: bytes, end: bytes) -> None:
         """Compact the span's files to drop deleted data. Blocks."""
         self.flush()  # RocksDB would flush anyway, even without space
-        database = self._database
+        self._compact(start, end, False)
+
+    def _compact(self, start: bytes, end: bytes, rewrites_last_level: bool) -> None:
+        database, options = self._database, rocksdict.CompactOptions()
+        if rewrites_last_level:
+            options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
         errors = self._figure(PROPERTIES["background_errors"])
         try:
-            database.compact_range(start, end)
+            database.compact_range(start, end, options)
             database.compact_range(*pieces_span(start, end))
         except Exception as error:
             raise self._failure(error, "compact data", database) from error
@@ -377,6 +383,29 @@ class RocksEngine(RocksReader):
             # After a failed compaction, RocksDB waits for as much free space as it reads, however little it writes.
             self.retire()
             raise no_space()
+
+    def erase_in_steps(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[bool]:
+        """Compact the spans, and replace the MANIFEST and the info logs, which quote keys."""
+        self.flush()
+        database = self._database
+        try:
+            for is_held in erasure.erase_in_steps(database, self.path, spans, self._compact, self._flush_padding):
+                self._cursors = []  # they would keep replaced files alive
+                yield is_held
+        except StorageError:
+            raise
+        except Exception as error:
+            raise self._failure(error, "erase data", database) from error
+
+    def _flush_padding(self) -> None:
+        """Write a tombstone that changes no contents, and so needs none of the bookkeeping of `_write`."""
+        try:
+            self._database.write(
+                NativeBatch([(erasure.PADDING, None)]).writes, _LOGGED if self._uses_wal else _UNLOGGED
+            )
+        except Exception as error:
+            raise self._failure(error, "write data") from error
+        self.flush()
 
     def dead_bytes(self, spans: Sequence[tuple[bytes, bytes]]) -> list[int]:
         """Flush, and estimate how many bytes the files still hold for each of these deleted spans. Blocks."""

@@ -30,7 +30,7 @@ _ARENA_BLOCK_SIZE: Final = 64 << 10
 _TOMBSTONE_WINDOW: Final = 50_000
 """A file is compacted immediately if this many consecutive keys are nearly all tombstones, which slow every scan."""
 _FIRST_LEVEL_FILES: Final = 4
-_MANIFEST_BYTES: Final = 64 << 10
+MANIFEST_BYTES: Final = 64 << 10
 """RocksDB starts a new manifest at this size.
 
 Opening a mirror (a secondary instance) holds the GIL for a time that is quadratic in the manifest's size.
@@ -114,8 +114,8 @@ def options_of(
     options.set_target_file_size_base(file_size)
     options.set_max_bytes_for_level_base(_FIRST_LEVEL_FILES * file_size)
     options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
-    options.set_max_manifest_file_size(_MANIFEST_BYTES)
-    options.set_manifest_preallocation_size(2 * _MANIFEST_BYTES)
+    options.set_max_manifest_file_size(MANIFEST_BYTES)
+    options.set_manifest_preallocation_size(2 * MANIFEST_BYTES)
     # RocksDB's own write stalls hold the GIL, and make every flush wait for a compaction; see `rocksdb.waits`.
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)

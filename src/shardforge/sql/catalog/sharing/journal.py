@@ -8,14 +8,14 @@ An entry is written by the transaction whose changes it lists, so it exists if a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
-from shardforge.encoding.keys import meta_key
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import Timestamp
-from shardforge.scheduler.yielding import run_preemptible, yield_point
+from shardforge.scheduler.yielding import run_preemptible, yield_now, yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics
@@ -71,6 +71,26 @@ async def read(coordinator: Coordinator, position: int) -> tuple[Revision, Times
     timestamp, stored = await coordinator.newest(slot_key(position))
     revision = await run_preemptible(entry_in, stored, position)
     return None if revision is None else (revision, Timestamp(timestamp))
+
+
+async def drop_entries_with_statistics(
+    transaction: Transaction, is_outdated: Callable[[TablePlace, TableStatistics], bool]
+) -> bool:
+    """Delete the entries with outdated statistics, which quote rows. Returns whether there were any.
+
+    A process that has not read such an entry reloads the whole catalog.
+    """
+    outdated: dict[bytes, bytes] = {}
+    async for chunk in transaction.scan(LOG_PREFIX, prefix_end(LOG_PREFIX)):
+        for key, stored in chunk:
+            content = _decoder.decode(memoryview(stored)[8:])
+            if any(found is not None and is_outdated(place, found) for place, found in content.statistics):
+                outdated[key] = stored[:8]
+            await yield_now()
+    for key, position in outdated.items():
+        if ((await transaction.claim(key))[1] or b"").startswith(position):  # otherwise a later entry has replaced it
+            transaction.delete(key)
+    return bool(outdated)
 
 
 def slot_key(position: int) -> bytes:

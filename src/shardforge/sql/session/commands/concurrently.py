@@ -13,7 +13,7 @@ from functools import partial
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.kinds import IndexRelation
-from shardforge.sql.ddl import execute_ddl, maintenance
+from shardforge.sql.ddl import erasure, execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.statements import dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
@@ -25,6 +25,7 @@ from shardforge.sql.objects.addresses import address_of
 from shardforge.sql.objects.cascade import Cascade
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.state import SessionState
+from shardforge.versions import too_early
 
 
 async def run(session: SessionState, statement: Node, text: str) -> str | None:
@@ -62,10 +63,26 @@ async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *
 async def _analyze(session: SessionState, node: Node) -> str:
     if session.instance.catalog.peers.others:
         await session.instance.catalog.catch_up()
-    targets = maintenance.targets(_authorized_ddl(session, "VacuumStmt", node), node)
+    ddl = _authorized_ddl(session, "VacuumStmt", node)
+    targets, is_full = maintenance.targets(ddl, node), maintenance.is_full(node)
+    if is_full and not session.instance.catalog.coordinator.client.host.gate.allows(erasure.SINCE):
+        raise too_early("VACUUM FULL", erasure.SINCE)
     for target in targets:
-        await _step(session, partial(maintenance.analyze, node=node, target=target), midway=target is not targets[-1])
+        midway = is_full or target is not targets[-1]
+        await _step(session, partial(maintenance.analyze, node=node, target=target), midway=midway)
+    if is_full:
+        await _request_erasure(session, ddl, [target.table for target in targets], is_whole=not node.get("rels"))
     return maintenance.command_tag(node)
+
+
+async def _request_erasure(session: SessionState, ddl: Ddl, tables: list[Table], *, is_whole: bool) -> None:
+    """Request an erasure. Temporary tables do not count, or every role could cause work in all shards."""
+    access, tables = ddl.ctx.access, [table for table in tables if not table.temporary_session]
+    with_dropped = is_whole and (access is None or access.owns(access.catalog.database))
+    if tables or with_dropped:
+        retention = session.instance.config.storage.gc_retention_sec
+        notice = await _step(session, lambda ddl: erasure.request(ddl, tables, retention, with_dropped=with_dropped))
+        ddl.notice(notice, detail=erasure.DELAYS)
 
 
 async def _build(session: SessionState, index: IndexId) -> None:
