@@ -137,12 +137,11 @@ class ChangeNotes:
             writes.append((_HEAD, _encode(self._pending_head)))
         return writes
 
-    def dropping_writes(self, keys: list[bytes], newest: int, stretches: Sequence[Stretch]) -> list[Write]:
-        """Like `writes`, but remove all notes, which contain the keys of deleted rows, and raise the floor instead."""
-        self.writes(keys, newest, stretches)
+    def dropping_writes(self) -> list[Write]:
+        """Replace the last result of `writes` with writes that remove all notes, and raise the floor instead."""
         head = self._pending_head or self._head
         assert head is not None, "the first batch starts the notes"
-        covered = [newest, self._notes_newest, *head[2], *[stretch[0] for stretch in stretches]]
+        covered = [self._pending_newest, self._notes_newest, *head[2]]
         self._dropped_newest = max(self._dropped_newest, max(covered))
         self._floor_bound = 0  # it is in the head
         self._pending_note, self._pending_page = b"", True

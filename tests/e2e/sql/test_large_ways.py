@@ -65,6 +65,8 @@ def differences(script: Path, dsn: str) -> Iterator[str]:
         for wanted in map(json.loads, script.read_text("utf-8").splitlines()):
             notices.clear()
             found = answer(connection, wanted["sql"])
+            if wanted["sql"].startswith("VACUUM FULL"):  # PostgreSQL has no erasure to announce
+                found.pop("notices", None)
             if INEXACT.search(wanted.get("message", "")):
                 found["message"] = wanted["message"]
             if wanted["sql"].lower().startswith("merge"):  # a join that spills gives its rows in another order

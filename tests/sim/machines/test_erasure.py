@@ -43,7 +43,9 @@ def traces(node: SimNode) -> list[str]:
     files, secret = node.disk.files, SECRET.encode()
 
     def under(path: Path) -> list[Path]:
-        return [one for entry in files.entries(path) for one in under(entry)] if files.status(path).is_folder else [path]
+        return (
+            [one for entry in files.entries(path) for one in under(entry)] if files.status(path).is_folder else [path]
+        )
 
     engines = [
         f"engine {replica.id}: {key[:1]!r}"

@@ -108,7 +108,8 @@ class Erasures:
 
     async def _after_drops(self, transaction: Transaction, requests: list[Request]) -> list[Request]:
         """Extend the requests whose dropped tables are now empty to the deletions that emptied them."""
-        coordinator, found = self._store.coordinator, []
+        coordinator = self._store.coordinator
+        found: list[Request] = []
         for request in requests:
             is_free = request.awaits_drops and not await has_drops(coordinator, transaction, request.until)
             until = await coordinator.oracle.next() if is_free else request.until

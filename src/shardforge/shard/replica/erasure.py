@@ -119,7 +119,7 @@ class Eraser:
             await self._wait(order, "free disk space", lambda: not self._with.disk.space.pressure)
             self._awaited = "an open cursor" if is_held else "a compaction"
             async with order.turn:
-                is_held = await self._on_thread(order, partial(next, steps, None))
+                is_held = await self._on_thread(order, lambda: next(steps, None))
             if is_held:
                 await self._with.clock.sleep(POLL_SECONDS)
 

@@ -298,8 +298,10 @@ class StateMachine:
     def _batch(self, application: Application, index: int) -> Batch:
         """Return the finished batch, including the change notes for its keys and the record of its term."""
         writes = application.finish(index)
-        noting = self.notes.dropping_writes if application.drops_notes else self.notes.writes
-        for write in noting(application.keys, application.newest, application.stretches):
+        noted = self.notes.writes(application.keys, application.newest, application.stretches)
+        if application.drops_notes:
+            noted = self.notes.dropping_writes()
+        for write in noted:
             writes.insert(1, write)  # before any large value, as `finish` explains
         if application.term != self._stamped_term:
             stamp = application.first_timestamp()

@@ -33,6 +33,8 @@ async def answers(node: Node, recorded: list[dict[str, Any]]) -> list[tuple[dict
                 found["rows"] = rows
         except DatabaseError as error:
             found |= {"error": error.sqlstate, "message": error.message}
+        if session.notices and wanted["sql"].startswith("VACUUM FULL"):  # PostgreSQL has no erasure to announce
+            assert session.notices.pop()[1].message.startswith("erasure ")
         if session.notices:
             told = [(severity, notice) for severity, notice in session.notices if severity not in ("DEBUG", "LOG")]
             found["notices"] = [f"{severity}: {notice.message}" for severity, notice in told]
