@@ -31,6 +31,7 @@ from shardforge.shard.leader.span_resolution import SpanResolution
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import Forget, KeyValue, Link, Outcome
 from shardforge.shard.state.weights import size_of
+from shardforge.storage import mvcc
 
 STEP: Final = limits.declare(__name__, "STEP", 1_000, small=2)
 """The number of keys that a large transaction processes between yields. That takes a few milliseconds."""
@@ -166,7 +167,11 @@ def forget_records(leader: Leader, call: ForgetRecords) -> Done:
     """Propose the removal of commit records with the next entry, without waiting. Leftovers are cleaned up later."""
     done = partial(_on_forget_outcome, leader)
     for txn, anchor in call.records:
-        leader.defer(Forget(txn, anchor), done)
+        # A second removal would put the anchor, which may be an erased row's key, into the log again.
+        if mvcc.record(leader.engine, anchor, txn) is None:
+            leader.has_strays = True  # in case it has not been applied yet
+        else:
+            leader.defer(Forget(txn, anchor), done)
     return DONE
 
 
