@@ -25,6 +25,7 @@ DOORS = {
     "rocksdict": {
         "storage/rocksdb/checkpoints.py",
         "storage/rocksdb/checks.py",
+        "storage/rocksdb/erasure.py",
         "storage/rocksdb/errors.py",
         "storage/rocksdb/memory.py",
         "storage/rocksdb/mirror.py",
