@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import msgspec
 import pytest
 from typer.testing import CliRunner
@@ -10,6 +12,7 @@ from shardforge.cli.main import app
 from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
+from shardforge.node.controller.shard_map import ShardMap
 from shardforge.node.tenants.boundaries import SPLIT_AT_TENANT
 from shardforge.sql.session.cluster.tenants import tenant_of
 from shardforge.versions import OLDEST
@@ -71,6 +74,18 @@ async def test_what_names_no_tenant_is_refused(node, session, monkeypatch) -> No
     monkeypatch.setattr(node.peering.gate, "version", OLDEST)
     assert await refusal("t", "2") == "55000"
     assert len(node.controller.map.shards) == shards
+
+
+async def test_a_split_waits_until_a_new_controller_knows_every_shard(node, session, monkeypatch) -> None:
+    await run(session, "CREATE TABLE t (a int) WITH (shard_key = 'a')")
+    await until(lambda: node.controller and node.controller.map.rows)
+    with monkeypatch.context() as unknown:
+        unknown.setattr(node.controller.map, "rows", {})
+        unknown.setattr(ShardMap, "whole", False)
+        splitting = asyncio.ensure_future(split(node, "t", "42"))
+        assert not (await asyncio.wait([splitting], timeout=0.1))[0]
+    _, child = await splitting
+    assert node.controller.map.find(child).span.start.startswith(b"g")
 
 
 @pytest.mark.costly

@@ -275,13 +275,13 @@ class ShardMap:
         return await self._reshape([shard], partial(self._split, shard, at, sticky=sticky))
 
     def check_splittable(self, shard: ShardId) -> None:
-        """Raise QueryError 42704 if there is no such shard, and 0A000 for the meta shard."""
+        """Raise QueryError 42704 for no such shard, 0A000 for the meta shard, or ConsensusError if it is too early."""
         if self.find(shard).id == META_SHARD:
             raise QueryError("the meta shard is never split", "0A000")
-
-    async def _split(self, shard: ShardId, at: bytes, *, sticky: bool) -> ShardId:
         if not (self.rows or self.whole):  # the child needs an id that no shard has
             raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
+
+    async def _split(self, shard: ShardId, at: bytes, *, sticky: bool) -> ShardId:
         attempt = await self._stored.attempt()
         before = await self._order(shard, BeginMerge(attempt))
         if not before.span.start < at < before.span.end:
