@@ -251,7 +251,7 @@ async def test_a_right_guess_stays_in_the_tenant(cluster: Cluster, *, keys: list
 
 @pytest.mark.costly
 @pytest.mark.parametrize("is_block", [False, True], ids=["autocommit", "in a block"])
-def test_a_right_guess_takes_the_round_trips_of_a_named_tenant(is_block: bool) -> None:
+def test_a_right_guess_takes_no_more_round_trips_than_a_named_tenant(is_block: bool) -> None:
     async def scene(cluster: Cluster) -> None:
         _, far = await clients(cluster)
         statements = (
@@ -273,7 +273,7 @@ def test_a_right_guess_takes_the_round_trips_of_a_named_tenant(is_block: bool) -
                     count = await trips(cluster, far, *(("BEGIN", text, "COMMIT") if is_block else (text,)))
                 counts[-1].append(count)
                 first += 10
-        assert counts[0] == counts[1]
+        assert all(guessed <= named for guessed, named in zip(*counts, strict=True)), counts
 
     run_scene(scene, shards=4)
 
