@@ -76,12 +76,13 @@ async def test_what_names_no_tenant_is_refused(node, session, monkeypatch) -> No
     assert len(node.controller.map.shards) == shards
 
 
-async def test_a_split_waits_until_a_new_controller_knows_every_shard(node, session, monkeypatch) -> None:
+@pytest.mark.parametrize("known", [("whole", False), ("shards", [])], ids=["some", "none"])
+async def test_a_split_waits_until_a_new_controller_knows_every_shard(node, session, monkeypatch, known) -> None:
     await run(session, "CREATE TABLE t (a int) WITH (shard_key = 'a')")
     await until(lambda: node.controller and node.controller.map.rows)
     with monkeypatch.context() as unknown:
         unknown.setattr(node.controller.map, "rows", {})
-        unknown.setattr(ShardMap, "whole", False)
+        unknown.setattr(ShardMap, *known)
         splitting = asyncio.ensure_future(split(node, "t", "42"))
         assert not (await asyncio.wait([splitting], timeout=0.1))[0]
     _, child = await splitting

@@ -17,11 +17,12 @@ from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
-from shardforge.node.controller.splits import SPLIT_SECONDS
+from shardforge.node.controller.splits import AGAIN_SECONDS, SPLIT_SECONDS
 from shardforge.ports import Clock
 from shardforge.rpc.calls import Method
 from shardforge.rpc.retry import Backoff, retry
 from shardforge.server.authentication import SUPERUSER
+from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster.tenants import tenant_of
 from shardforge.sql.session.session import Session
 from shardforge.versions import ClusterVersion, too_early
@@ -33,8 +34,15 @@ FAILOVER_SECONDS = 120.0
 """For this long, an isolation is retried after a transient error, such as a change of the controller."""
 BACKOFF = Backoff(0.2, 2.0)
 
-TenantName = tuple[str, str, str, list[str]]
-"""A database, a schema, a table, and the text of each column of its shard key."""
+
+class TenantName(NamedTuple):
+    """A tenant as an operator names it."""
+
+    database: str
+    schema: str
+    table: str
+    texts: list[str]
+    """The text of each column of the table's shard key."""
 
 
 class Isolation(NamedTuple):
@@ -80,7 +88,11 @@ class TenantBoundaries:
         if self._peering.controller_node() != self._node:  # checked second: an older release lacks the method
             return await self._peering.calls.to_controller(SPLIT_AT_TENANT, name)
         controller, (at, _) = await self._locate(name)
-        shard = controller.map.holding(at)
+
+        async def find() -> ShardDescriptor:  # a new controller needs a moment to learn of the shards
+            return controller.map.holding(at)
+
+        shard = await retry(find, BACKOFF, self._clock, seconds=AGAIN_SECONDS)
         if shard.span.start == at:
             raise QueryError(f"shard {shard.id} already begins with this value", "22023")
         return shard.id, await controller.splitting.split(shard.id, at)
