@@ -10,7 +10,9 @@ from itertools import count
 
 import pytest
 
+from shardforge.errors import ConsensusError
 from shardforge.node.controller.splits import ShardSplitter
+from shardforge.node.reports import STATUS
 from shardforge.node.shard_leaders import CUT
 from shardforge.node.tenants.boundaries import ISOLATE, Isolation
 from shardforge.node.tenants.samples import SAMPLE
@@ -103,6 +105,17 @@ async def test_a_node_that_does_not_answer_is_reported(cluster: Cluster) -> None
     await asyncio.sleep(2)
     found = await cluster[2].ask(TOP, 1)
     assert (found.silent_nodes, found.unweighed_shards, found.largest[0].value) == ([3], [], str(LARGE))
+
+
+@given_by(run_scene, nodes=4, shards=4)
+async def test_the_shards_of_one_node_are_not_taken_for_all(cluster: Cluster) -> None:
+    """Without the controller's answer, a node's status lists only the shards that it has replicas of."""
+    await create_tenants(cluster)
+    assert len(cluster[4].host.replicas) < len(cluster[cluster.controller].controller.map.shards)
+    cluster.hold(STATUS, sender=4)
+    with pytest.raises(ConsensusError, match="not every shard is known"):
+        await cluster[4].ask(TOP, 10)
+    assert len((await cluster[4].ask(TOP, 10)).largest) == LARGE
 
 
 async def isolate(cluster: Cluster, node: int, tenant: int) -> Isolation:

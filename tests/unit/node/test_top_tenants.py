@@ -16,6 +16,7 @@ from shardforge.cli.main import app
 from shardforge.cli.remote import Remote
 from shardforge.errors import DatabaseError
 from shardforge.node import Node, shard_leaders
+from shardforge.node.tenants import names
 from shardforge.node.tenants.names import NO_ROWS, NULL, quoted
 from shardforge.node.tenants.samples import Marks
 from shardforge.node.tenants.top import TOP, RankedTenant, TopTenants
@@ -66,6 +67,19 @@ async def test_a_tenant_is_shown_as_the_other_commands_take_it(node, session) ->
         ).span
         [(key, _)] = await entries(session, f"t{number}", "")
         assert start <= key < end
+
+
+async def test_a_schema_may_be_dropped_while_tenants_are_named(node, session, monkeypatch) -> None:
+    async def after_a_drop(*arguments) -> names.Name:
+        await run(session, "DROP SCHEMA s CASCADE")
+        return await name_in(*arguments)
+
+    name_in = names._name_in
+    monkeypatch.setattr(names, "_name_in", after_a_drop)
+    await run_each(
+        session, "CREATE SCHEMA s", "CREATE TABLE s.t (a int) WITH (shard_key = 'a')", "INSERT INTO s.t VALUES (7)"
+    )
+    assert [(one.value, one.table) for one in (await top(node)).largest] == [("7", "s.t")]
 
 
 async def test_a_mistake_is_refused(node, monkeypatch) -> None:

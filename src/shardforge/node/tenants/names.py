@@ -55,6 +55,8 @@ class Holder(NamedTuple):
     """A table that can hold tenants' rows."""
 
     database: str
+    name: str
+    """With its schema, which may be dropped before the tenant is named."""
     table: Table
     rows: bytes
     """The numbers of the table and its primary index, which follow the shard key in a row's key."""
@@ -66,17 +68,18 @@ class TenantFinder:
     def __init__(self, catalog: CatalogStore) -> None:
         self._holders: dict[tuple[Callable[[bytes, int], int], ...], list[Holder]] = {}
         """The tables, by the functions that skip the columns of their shard key."""
-        for database in catalog.databases():
-            for table in catalog.current(database.name).tables():
+        snapshots = [catalog.current(one.name) for one in catalog.databases()]  # a database may go during a yield
+        for snapshot in snapshots:
+            for table in snapshot.tables():
                 yield_point()
                 if table.sharding.kind == "colocated" and not table.temporary_session:
-                    self._add(database.name, table)
+                    self._add(snapshot.database.name, ".".join(snapshot.qualified_name(table)), table)
 
-    def _add(self, database: str, table: Table) -> None:
+    def _add(self, database: str, name: str, table: Table) -> None:
         with suppress(QueryError):  # an earlier release allowed types whose length a key does not show
             steps = tuple(map(shard_key_skipper, shard_key_types(table, table.sharding.shard_key)))
             rows = range_prefix(storage_number(table), table.indexes[0].number)[1:]
-            self._holders.setdefault(steps, []).append(Holder(database, table, rows))
+            self._holders.setdefault(steps, []).append(Holder(database, name, table, rows))
 
     def prefix_of(self, key: bytes) -> bytes | None:
         """Return the prefix of the keys of `key`'s tenant, or None if the key fits no shard key."""
@@ -126,7 +129,7 @@ async def _name_in(instance: Instance, holder: Holder, key: bytes, row: bytes) -
         outputs = [output_function(column_of(table, attnum).type_oid, session.settings) for attnum in shard_key]
         values = zip(outputs, RowReader(table, shard_key).row(key, row), strict=True)
         words = [NULL if value is None else quoted(output(value)) for output, value in values]
-        return Name(" ".join(words), quoted(".".join(session.catalog.qualified_name(table))), quoted(holder.database))
+        return Name(" ".join(words), quoted(holder.name), quoted(holder.database))
     finally:
         await session.close()
 

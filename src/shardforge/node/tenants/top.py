@@ -17,7 +17,7 @@ from shardforge.node.tenants.names import NAMING_SECONDS, Name, TenantFinder, na
 from shardforge.node.tenants.samples import SAMPLE, TENANT_KEYS, Mark, NodeSample
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.shard.state.descriptor import Span
+from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
 from shardforge.versions import ClusterVersion, too_early
 
 if TYPE_CHECKING:
@@ -94,11 +94,15 @@ class TenantRanking:
         if instance is None:
             raise ConsensusError("this node does not serve at present", hint="Try again in a moment.")
         status = await self._status()
+        listed = [_shard_of(shard) for shard in status["shards"]]
+        # Without the controller, the status lists only this node's shards, and the others could not even be reported.
+        if not tiles(ShardDescriptor(shard.id, shard.span) for shard in listed):
+            raise ConsensusError("not every shard is known yet", hint="Try again in a moment.")
         nodes: list[NodeId] = [node["id"] for node in status["nodes"]]
         answers = await asyncio.gather(*map(self._sample_of, nodes))
         samples = [sample for sample in answers if sample is not None]
 
-        shards = [shard for shard in map(_shard_of, status["shards"]) if shard.span.overlaps(*TENANT_KEYS)]
+        shards = [shard for shard in listed if shard.span.overlaps(*TENANT_KEYS)]
         # A shard counts once and with its listed span, even if it changed its leader or was split meanwhile.
         weighed = {(shard, span): marks for sample in samples for shard, span, marks in sample.sizes}
         sizes = {shard.id: weighed.get((shard.id, shard.span.bounds)) for shard in shards}
