@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from typing import Final, NamedTuple
 
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.tenancy.model import Column, Database, ForeignKey, Index, Table
+from shardforge.tenancy.model import Column, Database, Distribution, ForeignKey, Index, Table
 from shardforge.tenancy.naming import is_named_after, names_tenant
 from shardforge.tenancy.ownership import Tenancy
 
@@ -79,9 +79,18 @@ def _objection(table: Table, column: Column, family: str) -> str:
         return f"{name} cannot be a shard key, because {column.obstacle}"
     if column.family != family:
         return f"the type of {name} is {column.type}, so its rows would not be stored with the tenant's other rows"
-    if column.distribution is not None and column.distribution.null_share > NULL_SHARE_MAX:
-        return f"{name} is NULL in {column.distribution.null_share:.0%} of its rows, which would all share one shard"
+    found, whose = distribution_of(table, column)
+    if found is not None and found.null_share > NULL_SHARE_MAX:
+        return f"{name} is NULL in {found.null_share:.0%} of {whose}, which would all share one shard"
     return ""
+
+
+def distribution_of(table: Table, column: Column) -> tuple[Distribution | None, str]:
+    """The best statistics of a column, and the words for the rows that they describe."""
+    if column.distribution is None and table.partitions:  # autovacuum does not analyze a partitioned table
+        largest = max(table.partitions, key=lambda one: one.rows or 0)
+        return largest.columns[column.name].distribution, f"the rows of {largest.name}"
+    return column.distribution, "the rows"
 
 
 def _proposal(table: Table, colocated: dict[str, str], *, has_children: bool) -> Proposal:

@@ -11,7 +11,7 @@ from typing import Final
 
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 from shardforge.sql.stored.layouts import LABEL_PROVIDER, shard_key_text
-from shardforge.tenancy.advice import Advice, Proposal
+from shardforge.tenancy.advice import Advice, Proposal, distribution_of
 from shardforge.tenancy.model import ForeignKey, Index
 from shardforge.tenancy.ownership import Tenancy
 
@@ -138,13 +138,9 @@ def _size(proposal: Proposal) -> str:
 
 
 def _skew(proposal: Proposal) -> str:
-    column, whose = proposal.column, "the rows"
-    found = column.distribution
-    if found is None and proposal.table.partitions:  # autovacuum does not analyze a partitioned table
-        largest = max(proposal.table.partitions, key=lambda one: one.rows or 0)
-        found, whose = largest.columns[column.name].distribution, f"the rows of {largest.name}"
+    found, whose = distribution_of(proposal.table, proposal.column)
     if found is None:
-        nulls = "" if column.not_null else "; rows without a tenant share one shard"
+        nulls = "" if proposal.column.not_null else "; rows without a tenant share one shard"
         return f"unknown until ANALYZE, or hidden from this role{nulls}"
     top = (
         f"the largest tenant has {_percent(found.top_share)} of {whose}" if found.top_share else "no tenant stands out"

@@ -10,7 +10,7 @@ from shardforge.encoding.keys import shard_key_prefix
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
 from shardforge.tenancy.advice import advise
-from shardforge.tenancy.model import Column, Database, ForeignKey, Index, Table
+from shardforge.tenancy.model import Column, Database, Distribution, ForeignKey, Index, Table
 from shardforge.tenancy.ownership import tenancy_of
 from shardforge.tenancy.script import script_of
 from tests.tenant_schemas import CASES, HOSTILE, PRICED, said, shard_keys, statements_of, tables, to
@@ -64,7 +64,7 @@ def test_each_step_has_its_reason_and_its_price(connection):
         " Foreign keys that lack the tenant, and may cross shards: (parent_id) to public.task."
         " Skew: the largest tenant has 70% of the rows; 10% have no tenant, and share one shard."
     ) in script
-    assert "public.audit: org_id is NULL in 90% of its rows" in script
+    assert "public.audit: org_id is NULL in 90% of the rows" in script
     assert "public.task_status (task_id) -> public.task (org_id)" in script
     assert "shared by all tenants: public.status." in script
     assert shard_keys(connection) == {"org": "id", "task": "org_id"}
@@ -143,6 +143,21 @@ def test_names_stay_names(connection, tmp_path):
     assert len(shard_keys(connection)) == 3
     assert not statements_of(advice_for(connection))
     connection.execute("TABLE canary")
+
+
+def test_a_partitioned_table_without_statistics_is_judged_by_its_largest_partition():
+    def table(name, key, distribution=None, **more):
+        return Table("public", name, {key: Column(key, "bigint", "integer", False, distribution=distribution)}, **more)
+
+    partitions = (
+        table("new", "org_id", Distribution(0, 0), rows=9),
+        table("old", "org_id", Distribution(0.9, 0), rows=99),
+    )
+    org = table("org", "id", indexes=(Index("key", ("id",), unique=True, primary=True),))
+    database = Database({one.name: one for one in (org, table("log", "org_id", partitions=partitions))}, {})
+    assert advise(database, tenancy_of(database, "org")).declined == {
+        "public.log": "org_id is NULL in 90% of the rows of public.old, which would all share one shard"
+    }
 
 
 def test_thousands_of_tables_in_a_chain_give_a_script_of_linear_size():
