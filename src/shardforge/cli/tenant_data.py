@@ -122,6 +122,7 @@ def erase(
         counts = survey.count_all(connection, tenant)
         survey.add_guesses(tenant, counts, losses)
         survey.add_large_objects(connection, tenant, losses)
+        survey.add_unowned_rows(connection, tenant, losses, enforced=False)  # an enforced key fails the erasure
         lines = {name: _rows(count) for name, count in counts.items()}
         _show(tenant, lines | {view.name: "will be refreshed" for view in tenant.scope.views}, losses)
         survey.check(losses, changing.UNCHANGED)
@@ -224,8 +225,8 @@ def _from_backups(
     from shardforge.embedded import EmbeddedClient
     from shardforge.tenant_data.survey import connected
 
-    # Only rows are read from the copy, so only the loss of a newer backup matters.
-    accepted = [*accept, *(kind for kind in Omitted if kind is not Omitted.BACKUPS)]
+    # Only rows are read from the copy, so only the losses that change them matter.
+    accepted = [*accept, *(kind for kind in Omitted if kind not in (Omitted.BACKUPS, Omitted.REG_VALUES))]
 
     async def bring(dsn: str) -> tuple[str, dict[str, int]]:
         archive = await open_archive(destination, key_file)

@@ -41,6 +41,10 @@ class Past:
         )
         return {name: former for name, former in pairs if former is not None}
 
+    def pairing_key(self, table: Table) -> Names:
+        """Return the columns that pair a former row with a current one. Empty if the primary key cannot do that."""
+        return table.primary_key if set(table.primary_key) <= set(table.written) & self.columns(table).keys() else ()
+
     def relation(self, table: Table, columns: Names) -> str:
         """Return a FROM item that has the table's former rows under today's column names. Raises QueryError 55000."""
         old, former = self.table(table), self.columns(table)
@@ -70,12 +74,13 @@ class Past:
         found = [f"is taken to be the former {old.name}"] if old.name != table.name else []
         if old.name == table.name and self._names_now.get(self._oids[old.name], table.name) != table.name:
             found.append("gets the rows of the table that had its name")
+        fate = "is reset to its default, because no primary key pairs the rows"
+        if self.pairing_key(table):
+            fate = "keeps its value, or gets its default in a row that returns"
         for name in table.written:
             shown, column = listed([name]), table.columns[name]
             if name not in former:
-                found.append(
-                    f"has the new column {shown}, which keeps its value, or gets its default in a row that returns"
-                )
+                found.append(f"has the new column {shown}, which {fate}")
                 continue
             before = old.columns[former[name]]
             if former[name] != name:

@@ -81,7 +81,7 @@ class Restore:
         table, old, names = member.table, past.table(member.table), past.columns(member.table)
         assert old is not None, "it had rows"
         columns = tuple(column for column in table.written if column in names)
-        key = table.primary_key if set(table.primary_key) <= set(columns) else ()
+        key = past.pairing_key(table)
         self._change.execute(f"CREATE TEMP TABLE {name} AS SELECT {listed(columns)} FROM {table.only} WITH NO DATA")
         if key:
             self._change.execute(f"ALTER TABLE {name} ADD PRIMARY KEY ({listed(key)})")

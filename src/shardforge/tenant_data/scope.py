@@ -69,6 +69,22 @@ class _Search:
         self._outgoing: dict[str, list[ForeignKey]] = defaultdict(list)
         for key in schema.foreign_keys:
             self._outgoing[key.table.root].append(key)
+        self._partitions: dict[str, set[str]] = defaultdict(set)
+        for table in schema.tables.values():
+            if table.root != table.name and not table.partitioned:
+                self._partitions[table.root].add(table.name)
+
+    def _doubt_of_extent(self, key: ForeignKey) -> str:
+        """Doubt a foreign key that only some partitions have. In the others, its columns may refer to another table."""
+        root, meaning = key.table.root, (key.columns, key.target.root, key.target_columns)
+        alike = {
+            one.table.name
+            for one in self._outgoing[root]
+            if (one.columns, one.target.root, one.target_columns) == meaning
+        }
+        if root in alike or self._partitions[root] <= alike:
+            return ""
+        return f"only some partitions of {root} refer to {key.target.root}"
 
     def _others(self) -> list[Table]:
         return [table for name, table in self._tables.items() if name not in self.members]
@@ -96,7 +112,8 @@ class _Search:
             for key in self._outgoing[member.table.name]:
                 columns = _mapped(member.key, key.columns, key.target_columns)
                 if columns and key.target.root in self._tables and key.target.root not in self.members:
-                    yield Member(self._tables[key.target.root], columns, doubt=_doubt_through(member))
+                    doubt = _doubt_through(member) or self._doubt_of_extent(key)
+                    yield Member(self._tables[key.target.root], columns, doubt=doubt)
         for table in self._others():
             for parent in filter(None, map(self.members.get, table.parents)):
                 yield Member(table, parent.key, doubt=_doubt_through(parent))
@@ -106,7 +123,8 @@ class _Search:
                     continue
                 # A column such as `referred_by` holds a tenant's id, but does not say whose the row is.
                 if columns == table.shard_key or columns in names or _is_named_after(columns, target.table):
-                    yield Member(table, columns, doubt=_doubt_through(target))
+                    doubt = _doubt_through(target) or self._doubt_of_extent(key) or _doubt_of_action(key, columns)
+                    yield Member(table, columns, doubt=doubt)
 
     def _namesakes(self) -> Iterator[Member]:
         """Yield the tables that only a name connects to a member that is not in doubt."""
@@ -182,12 +200,13 @@ class _Search:
 
     def _dependent(self, table: Table, keys: list[ForeignKey]) -> Member:
         distinct = list({(key.columns, key.target.name, key.target_columns): key for key in keys}.values())
-        certain = [key for key in distinct if not self.members[key.target.root].doubt]
+        certain = [key for key in distinct if not (self.members[key.target.root].doubt or self._doubt_of_extent(key))]
         if required := [key for key in certain if key.is_required and not any(map(is_incidental, key.columns))]:
             return Member(table, owners=tuple(required))
         owners = [key for key in distinct if key.is_required] or distinct
         target = self.members[owners[0].target.root]
-        doubt = _doubt_through(target) or f"its rows refer to those of {target.table.name}, but need not belong to them"
+        unproven = f"its rows refer to those of {target.table.name}, but need not belong to them"
+        doubt = _doubt_through(target) or self._doubt_of_extent(owners[0]) or unproven
         return Member(table, owners=tuple(owners), doubt=doubt)
 
 
@@ -223,6 +242,13 @@ def _could_hold(member: Member, model: Member) -> bool:
 
 def _doubt_through(member: Member) -> str:
     return member.doubt and f"it depends on the guess about {member.table.name}"
+
+
+def _doubt_of_action(key: ForeignKey, columns: Names) -> str:
+    """Doubt rows that are meant to outlive their tenant. A wider key refers to another row, not to the tenant."""
+    if key.outlives and len(key.columns) == len(columns) and columns != key.table.shard_key:
+        return f"{key.name} keeps its rows when the tenant is deleted"
+    return ""
 
 
 def _doubt_of_namesake(table: Table, model: Member) -> str:

@@ -108,11 +108,14 @@ def add_large_objects(connection: Connection, tenant: TenantRows, losses: Losses
                 losses.add(Risk.LARGE_OBJECTS, f"the large objects in {name}.{listed([column])} are not covered")
 
 
-def add_unowned_rows(connection: Connection, tenant: TenantRows, losses: Losses) -> None:
-    """Report the members' rows that refer to the tenant, but belong to no tenant or to several."""
+def add_unowned_rows(connection: Connection, tenant: TenantRows, losses: Losses, *, enforced: bool = True) -> None:
+    """Report the members' rows that refer to the tenant, but belong to no tenant or to several.
+
+    `enforced` includes the rows that refer to it by an enforced foreign key.
+    """
     for key in tenant.scope.schema.foreign_keys:
         member = tenant.scope.members.get(key.table.root)
-        if member is not None and (rows := tenant.outsiders(key)):
+        if member is not None and (enforced or not key.enforced) and (rows := tenant.outsiders(key)):
             if member.key and not member.doubt:  # a row whose key names another tenant is certainly not omitted
                 rows += f" AND {are_null(member.key, 't', 'OR')}"
             if found := count(connection, rows):

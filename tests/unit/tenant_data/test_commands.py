@@ -1,5 +1,6 @@
 """`tenant export`, `restore` and `erase` cover all of a tenant's rows, and no others."""
 
+import json
 import re
 import shlex
 import shutil
@@ -216,6 +217,17 @@ def test_tables_without_foreign_keys_are_matched_by_name_and_by_the_equality_of_
     assert database.sql("SELECT org_id::text, b FROM task, pair") == [("b", "y")]
 
 
+def test_erase_reports_the_rows_that_no_enforced_foreign_key_protects(server):
+    database = Database(
+        server,
+        """CREATE TABLE task (id int PRIMARY KEY, org_id int) WITH (shard_key = 'org_id');
+        CREATE TABLE note (org_id int, task_id int REFERENCES task NOT ENFORCED) WITH (shard_key = 'org_id');
+        INSERT INTO task VALUES (1, 7); INSERT INTO note VALUES (NULL, 1)""",
+    )
+    assert "--accept unowned-rows" in database.tenant("erase", code=2)
+    assert "erased: 1 row" in database.tenant("erase", "--accept", "unowned-rows")
+
+
 def test_large_objects_are_a_loss(shop):
     shop.sql("ALTER TABLE comment ADD file oid; UPDATE comment SET file = lo_from_bytea(0, 'x')")
     assert "--accept large-objects" in shop.refused("erase")
@@ -375,13 +387,14 @@ def test_restore_from_a_backup_follows_changes_of_the_schema(tmp_path):
         shop.sql("""
             ALTER TABLE task SET (shard_key = 'tenant_id'); ALTER TABLE task ADD rank int DEFAULT 0, DROP extra;
             UPDATE task SET rank = id; ALTER TABLE comment RENAME body TO words; ALTER TABLE comment RENAME TO remark;
-            ALTER SEQUENCE comment_id_seq RESTART; DROP TABLE refund;
+            ALTER SEQUENCE comment_id_seq RESTART; DROP TABLE refund; ALTER TABLE invoice ADD paid date;
             CREATE TABLE later (tenant_id bigint) WITH (shard_key = 'tenant_id'); INSERT INTO later VALUES (7), (8)""")
         output = shop.tenant("restore", backups, code=2)
         assert [line.strip().removeprefix("schema: public.") for line in output.splitlines() if "schema: " in line] == [
             "later did not exist, so the tenant's rows in it are deleted",
             "task has the new column rank, which keeps its value, or gets its default in a row that returns",
             "task has lost the column extra",
+            "invoice has the new column paid, which is reset to its default, because no primary key pairs the rows",
             "remark is taken to be the former public.comment",
             "remark has the column words, which is taken to be the former body",
             "refund is no longer one of the tenant's tables, so it is not restored",
@@ -392,6 +405,34 @@ def test_restore_from_a_backup_follows_changes_of_the_schema(tmp_path):
         assert shop.sql("SELECT words, (TABLE later), nextval('comment_id_seq') FROM remark WHERE id = 1") == [
             ("text", 8, 2)
         ]
+
+
+def test_restore_refuses_values_that_would_name_other_objects_in_the_copy_of_a_backup(tmp_path):
+    with shardforge.connect(":memory:") as node:
+        node.execute("CREATE TABLE elsewhere (id int)")  # so that the copy gets other oids
+        shop, backups = Database(node, "CREATE TABLE task (org_id int, kind regclass)"), tmp_path / "backups"
+        shop.sql("""CREATE TABLE shared (kind regclass) PARTITION BY LIST (kind);
+            CREATE TABLE of_tasks PARTITION OF shared FOR VALUES IN ('task'); CREATE INDEX ON shared ((kind::int % 2));
+            ALTER TABLE task SET (shard_key = 'org_id'); INSERT INTO task VALUES (7, 'task')""")
+        assert shop.command("backup", "create", backups).exit_code == 0
+        assert "--accept reg-values" in shop.tenant("restore", backups, code=2)
+
+
+def test_restore_sends_its_changes_to_a_change_feed(server):
+    shop = Database(server, "CREATE TABLE task (id int PRIMARY KEY, org_id int, n int) WITH (shard_key = 'org_id')")
+    shop.sql("INSERT INTO task VALUES (1, 7, 0), (2, 7, 0), (3, 7, 0), (4, 8, 0)")
+    then = shop.now()
+    shop.sql("UPDATE task SET n = 1 WHERE id IN (1, 4); UPDATE task SET id = 5 WHERE id = 2")
+    clock = "SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"
+    [(start,)] = shop.sql(clock)
+    shop.tenant("restore", "--to", then)
+    [(end,)] = shop.sql(clock)
+    feed = f"COPY task TO STDOUT (CHANGEFEED, CURSOR '{start}', UNTIL '{end}')"
+    with psycopg.connect(shop.dsn, autocommit=True) as connection, connection.cursor().copy(feed) as copy:
+        changes = [row for row in copy.rows() if row[1] != "resolved"]
+    assert len({timestamp for timestamp, *_ in changes}) == 1
+    found = sorted((json.loads(after or before)["id"], event) for _, event, before, after in changes)
+    assert found == [(1, "update"), (2, "insert"), (5, "delete")]
 
 
 def test_the_commands_of_the_guide(server, tmp_path, monkeypatch):

@@ -10,6 +10,15 @@ TASK = "CREATE TABLE task (id int PRIMARY KEY, org_id int NOT NULL {}) WITH (sha
 LINKED = "CREATE TABLE org (id int PRIMARY KEY, slug text UNIQUE);" + TASK.format("REFERENCES org")
 
 
+def partitioned(name, column, *targets):
+    """A table with one partition for each target, to which only that partition refers."""
+    return f"CREATE TABLE {name} (kind int, {column} int NOT NULL) PARTITION BY LIST (kind);" + "".join(
+        f"CREATE TABLE {name}{kind} PARTITION OF {name} FOR VALUES IN ({kind});"
+        f"ALTER TABLE {name}{kind} ADD FOREIGN KEY ({column}) REFERENCES {target};"
+        for kind, target in enumerate(targets)
+    )
+
+
 @pytest.fixture(scope="module")
 def connection():
     with shardforge.connect(":memory:") as node, psycopg.connect(node.dsn) as connection:
@@ -62,6 +71,25 @@ def connection():
             ALTER TABLE a ADD FOREIGN KEY (b_id) REFERENCES b""",
             "org(id) task(org_id) a() b() c()",
             id="a cycle of dependents",
+        ),
+        pytest.param(
+            LINKED
+            + """CREATE TABLE person (id int PRIMARY KEY, org_id int REFERENCES org ON DELETE SET NULL);
+            CREATE TABLE photo (person_id int NOT NULL REFERENCES person);
+            CREATE TABLE seat (org_id int REFERENCES org ON DELETE SET NULL) WITH (shard_key = 'org_id');
+            ALTER TABLE task ADD UNIQUE (org_id, id); CREATE TABLE note (org_id int, task_id int,
+                FOREIGN KEY (org_id, task_id) REFERENCES task (org_id, id) ON DELETE SET NULL (task_id))""",
+            "org(id) task(org_id) person(org_id)? photo()? seat(org_id) note(org_id)",
+            id="rows that outlive the tenant",
+        ),
+        pytest.param(
+            LINKED
+            + "CREATE TABLE person (id int PRIMARY KEY);"
+            + partitioned("file", "owner_id", "task", "person")
+            + partitioned("note", "task_id", "task", "task")
+            + partitioned("bill", "org_id", "org", "person"),
+            "org(id) task(org_id) file()? note() bill(org_id)? person(id)?",
+            id="foreign keys of single partitions",
         ),
     ],
 )
