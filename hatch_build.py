@@ -58,7 +58,7 @@ COMPILED: Final = {
     "shard.oracle": "authority client cluster_time corrected_clock timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
     "shard.sharing": "copies loans rounds snapshots",
-    "shard.state": "application dirty_prefixes parcels weights",
+    "shard.state": "application collecting dirty_prefixes parcels weights",
     "shard.timeline": "timeline",
     "shard.transport": "peers",
     "sql.bulk": "framing",

@@ -70,6 +70,8 @@ class ProcessErasure:
     def _advance_replica(self, replica: Replica, order: Order) -> str:
         if not replica.is_whole or replica.id in self._host.frozen:
             return "a repair or a copy"
+        if replica.machine.merge_copy is not None:  # its pages may have brought deleted values into the neighbour
+            return "a merge"
         try:
             mark = mark_since(replica.machine, order.until)
         except DatabaseError:

@@ -212,3 +212,17 @@ async def test_remembered_deletions_go_when_no_backup_asks_for_them(node: Node, 
         await store.services.leaders.garbage.forget_deletions(leader)
         await leader.ordered(Collect(()))
     assert remembered() == 0
+
+
+@pytest.mark.parametrize("is_deferred", [True, False])
+async def test_a_deletion_record_that_is_renewed_during_its_removal_stays(store: Store, is_deferred: bool) -> None:
+    leader = next(iter(store.services.leaders.led.values()))
+    key = leader.descriptor.span.start + b"row"
+    await leader.ordered(Collect([mvcc.put_version(key, Timestamp(2), None)[0]], Timestamp(0), Timestamp(1)))
+    await learned(store)
+    later = Timestamp(await store.oracle.next() + 10**9)
+    renewal = Collect([mvcc.put_version(key, later, None)[0]], Timestamp(0), Timestamp(1))
+    (leader.defer if is_deferred else leader.propose)(renewal, lambda _: None)
+    await store.services.leaders.garbage.forget_deletions(leader)
+    await leader.ordered(Collect(()))
+    assert [mvcc.time_of(*pair) for pair in leader.engine.scan(*mvcc.deletions_span(key, b"\xff"))] == [later]

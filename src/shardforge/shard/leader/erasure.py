@@ -13,10 +13,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.ids import INFINITY, Bounds, Timestamp
+from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.messages import MovedError
-from shardforge.shard.leader.garbage import KEYS_PER_COMMAND, PAUSE_SECONDS, SWEEP_PAIRS, GarbageCollector
+from shardforge.shard.leader.garbage import (
+    KEYS_PER_COMMAND,
+    PAUSE_SECONDS,
+    SWEEP_PAIRS,
+    GarbageCollector,
+    backed_up_until,
+    expiry_of,
+)
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.sweep import Sweep
 from shardforge.shard.replica.erasure import POLL_SECONDS, mark_for
@@ -54,7 +61,7 @@ class ShardErasure:
         await self._wait("commit records", lambda: _are_gone(leader.engine, leftovers))
         while needed := await self._forget_deletions():
             await self._log(replace(mark, keeps_keys=True))  # the values need not wait
-            await self._wait(BACKUP, lambda: self._backed_up_until() >= needed)
+            await self._wait(BACKUP, lambda: backed_up_until(leader) >= needed)
         await self._log(mark)
 
     async def _wait(self, what: str, holds: Callable[[], bool]) -> None:
@@ -71,7 +78,7 @@ class ShardErasure:
         async with turn:
             while not sweep.done:
                 await self._wait("an old snapshot", lambda: self._garbage.horizon() >= until)
-                self._garbage.collected += await sweep.step(until, leader.oracle.horizon.deletions_since)
+                await self._garbage.step(leader, sweep, until)
                 await leader.clock.sleep(PAUSE_SECONDS)
         if sweep.left_stones:  # scans need the stepping stones until the tombstones between them are gone
             compactions.want([mvcc.versions_of(start, end) for start, end in self._spans])
@@ -84,18 +91,14 @@ class ShardErasure:
         for span in self._spans:
             start, end = mvcc.deletions_span(*span)
             while found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND)):
-                limit = min(until, self._backed_up_until())
+                limit = min(until, backed_up_until(leader))
                 times = [mvcc.time_of(key, value) for key, value in found]
                 needed = max([needed, *(time for time in times if limit < time <= until)])
-                if limit and (keys := mvcc.expired_deletions(found, limit)):
-                    await self._log(Collect(keys))
+                if (command := expiry_of(leader, found, limit)) is not None:
+                    await self._log(command)
                 start = found[-1][0] + b"\x00"
                 await leader.clock.sleep(PAUSE_SECONDS)
         return needed
-
-    def _backed_up_until(self) -> int:
-        horizon = self.leader.oracle.horizon  # any protected timestamp not yet known here is above `oldest`
-        return min(horizon.deletions_since or INFINITY, horizon.oldest)
 
     async def _log(self, command: Collect | Erase) -> None:
         if await self.leader.ordered(command) is not Outcome.APPLIED:

@@ -48,8 +48,9 @@ from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue, Outcome
 from shardforge.storage import mvcc
-from shardforge.storage.engine import EngineClosedError
+from shardforge.storage.engine import EngineClosedError, Pair
 from shardforge.storage.garbage_walk import GarbageWalk
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
@@ -459,10 +460,8 @@ class GarbageCollector:
         """Remove a shard's retained deletions that no backup needs any longer."""
         start, end = mvcc.deletions_span(*leader.descriptor.span.bounds)
         while leader.open and (found := list(islice(leader.engine.scan(start, end), KEYS_PER_COMMAND))):
-            horizon = self._oracle.horizon  # any protected timestamp not yet known here is above `oldest`
-            keys = mvcc.expired_deletions(found, max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
-            if keys:
-                leader.defer(Collect(keys), _ignore)
+            if (command := expiry_of(leader, found, backed_up_until(leader))) is not None:
+                leader.defer(command, _ignore)
             start = found[-1][0] + b"\x00"
             await self._clock.sleep(SWEEP_PAUSE_SECONDS)
 
@@ -485,8 +484,7 @@ class GarbageCollector:
         while leader.open and not sweep.done:
             horizon = self.horizon()
             swept_until = min(swept_until, horizon)
-            removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
-            self.collected += removed
+            removed = await self.step(leader, sweep, horizon)
             leader.note_unqueued(sweep.retained)
             if not sweep.done:
                 await self._clock.sleep(PAUSE_SECONDS if sweep.needs_stones(removed) else SWEEP_PAUSE_SECONDS)
@@ -494,6 +492,32 @@ class GarbageCollector:
             self._with_stones[shard] = self._now_us() + STONES_US
         elif leader.open:
             self._watches[shard].swept = swept_until
+
+    async def step(self, leader: Leader, sweep: Sweep, horizon: Timestamp) -> int:
+        """Run a sweep's next step, and return the number of removed keys. Raises StorageError.
+
+        A shard runs one step at a time, or a slow one could log a key that an erasure has already removed.
+        """
+        await leader.sweep_turn.acquire()
+        try:
+            removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
+        finally:
+            leader.sweep_turn.release()
+        self.collected += removed
+        return removed
+
+
+def backed_up_until(leader: Leader) -> Timestamp:
+    """Return the timestamp up to which no backup needs deletion records."""
+    horizon = leader.oracle.horizon  # any protected timestamp not yet known here is above `oldest`
+    return Timestamp(max(1, min(horizon.deletions_since or INFINITY, horizon.oldest)))
+
+
+def expiry_of(leader: Leader, records: list[Pair], until: Timestamp) -> Collect | None:
+    """Return the command that removes those of the deletion records that are not later than `until`, if any."""
+    keys = mvcc.expired_deletions(records, until)
+    is_checked = leader.host.gate.allows(ClusterVersion.V0_7)  # a replica of 0.6.0 would skip the check, and diverge
+    return Collect(keys, Timestamp(0), until if is_checked else Timestamp(0)) if keys else None
 
 
 def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:

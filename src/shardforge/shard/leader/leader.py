@@ -177,6 +177,7 @@ class Leader(Tenure):
         self.change_readers: dict[tuple[int, ...], ChangeReader] = {}
         """Change readers, cached for subsequent pages. They are created one at a time, under `reading_notes`."""
         self.reading_notes = asyncio.Lock()
+        self.sweep_turn = asyncio.Lock()
         self.load = RequestRate()
         self.garbage: deque[Superseded] = deque()
         self.unqueued_until = Timestamp(0)

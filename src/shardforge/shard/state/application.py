@@ -27,7 +27,7 @@ from shardforge.encoding.accounts import account_of
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
-from shardforge.shard.state import absorbing, erasure
+from shardforge.shard.state import absorbing, collecting, erasure
 from shardforge.shard.state.command import (
     NOTHING_APPLIED,
     WINDOW_RECORD,
@@ -338,15 +338,8 @@ class Application:
         return _APPLIED
 
     def _collect(self, command: Collect) -> Outcome:
-        self.batch += [(key, None) for key in command.engine_keys]
-        if command.engine_keys:
-            self.removed.append(command.engine_keys)
-        if command.deletions_since:
-            # A key's newest tombstone is listed first, and must be written last.
-            for key in reversed(command.engine_keys):
-                remembered = mvcc.deletion_record_write(key, command.deletions_since)
-                if remembered is not None:
-                    self.batch.append(remembered)
+        if keys := collecting.collect(command, self._reader, self.batch):
+            self.removed.append(keys)
         self._raise_gc_threshold(command.horizon, Ledger(command.horizon))
         return _APPLIED
 

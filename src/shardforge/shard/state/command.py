@@ -119,7 +119,10 @@ class Collect(msgspec.Struct, frozen=True, array_like=True, tag=7):
     horizon: Timestamp = Timestamp(0)
     """A read below this timestamp might need one of the removed versions."""
     deletions_since: Timestamp = Timestamp(0)
-    """The keys of tombstones after this timestamp are retained for the next backup. If 0, none are."""
+    """The keys of tombstones after this timestamp are retained for the next backup. If 0, none are.
+
+    Since 0.7, this also protects the deletion records among `engine_keys`.
+    """
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True, tag=8):
