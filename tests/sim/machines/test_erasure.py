@@ -6,13 +6,22 @@ import asyncio
 import re
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from shardforge.config import Config
+from shardforge.ids import Timestamp
 from shardforge.node.controller.erasures import TELL_SECONDS
+from shardforge.node.controller.shard_map import ShardMap
+from shardforge.node.erasure import ProcessErasure
+from shardforge.shard.leader.erasure import ShardErasure
+from shardforge.shard.leader.sweep import Sweep
 from shardforge.shard.replica.erasure import LAG_NS, Eraser
 from shardforge.shard.replica.machine import StateMachine
+from shardforge.shard.replica.merge_copy import Page
+from shardforge.shard.state.command import Collect
 from shardforge.sim.cluster import SimNode
 from shardforge.sql.ddl import erasure
 from shardforge.versions import OLDEST
@@ -145,6 +154,70 @@ async def test_earlier_layouts_dropped_tables_and_split_shards_are_erased(cluste
     await finished(cluster)
 
 
+async def with_slow_merge(cluster: Cluster) -> None:
+    await with_deleted_rows(cluster)
+    copy, resumed = ShardMap._copy, asyncio.Event()
+
+    async def slow(*arguments: Any, is_sealed: bool) -> Page:
+        page = await copy(*arguments, is_sealed=is_sealed)
+        await resumed.wait()
+        return page
+
+    with patch.object(ShardMap, "_copy", slow):
+        merging = cluster[1].begin(cluster[1].controller.merging.merge(1))
+        await (await cluster.session(2)).run("VACUUM FULL member")
+        await asyncio.sleep(30)
+        if events(cluster):
+            await finished(cluster)
+        resumed.set()
+        await merging
+    await finished(cluster)
+
+
+async def with_slow_sweep(cluster: Cluster) -> None:
+    client = await with_deleted_rows(cluster)
+    step, resumed = Sweep.step, asyncio.Event()
+
+    async def slow(sweep: Sweep, horizon: Timestamp, deletions_since: Timestamp) -> int:
+        if not sweep._until:  # the erasure's own
+            return await step(sweep, horizon, deletions_since)
+        keys = sweep._next_garbage(deleted)
+        await resumed.wait()
+        await sweep._replica.ordered(Collect(keys))
+        return len(keys)
+
+    deleted = await cluster[1].store.oracle.next()
+    with patch.object(Sweep, "step", slow):
+        node = cluster[cluster.leader_of(1)]
+        leaders = node.store.services.leaders
+        sweeping = node.begin(leaders.garbage.sweep(leaders.led[1]))
+        await client.run("VACUUM FULL member")
+        await asyncio.sleep(30)
+        resumed.set()
+        await sweeping
+    await finished(cluster)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("scene", [with_slow_merge, with_slow_sweep])
+def test_an_erasure_waits_for_work_that_has_read_deleted_rows(scene: Any) -> None:
+    run_scene(scene)
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    ("scene", "function", "old", "new"),
+    [
+        (with_slow_merge, ProcessErasure._advance_replica, "replica.machine.merge_copy is not None", "False"),
+        (with_slow_sweep, ShardErasure._sweep, "self._garbage.step(leader, sweep, until)", "sweep.step(until, 0)"),
+    ],
+    ids=["merge", "sweep"],
+)
+def test_an_erasure_that_does_not_wait_is_noticed(scene: Any, function: object, old: str, new: str) -> None:
+    with mutated(function, old, new), pytest.raises(AssertionError, match="the secret is left"):
+        run_scene(scene)
+
+
 @given_by(run_scene)
 async def test_only_the_keys_wait_for_the_next_backup(cluster: Cluster) -> None:
     protected = cluster[1].store.protected_timestamps
@@ -170,9 +243,13 @@ async def test_only_an_owner_gets_an_erasure_and_its_time(cluster: Cluster) -> N
     assert re.fullmatch(r"erasure 1 will remove deleted values from all files by [-\d]{10} [:\d]{8} UTC", notice)
 
 
-def test_vacuum_full_waits_for_the_cluster_version() -> None:
+def test_vacuum_full_only_warns_during_an_upgrade() -> None:
     async def scene(cluster: Cluster) -> None:
-        assert await (await cluster.session(1)).outcome("VACUUM FULL") == "55000"
+        session = cluster.direct(1)
+        await run_each(session, "VACUUM FULL")
+        assert [(severity, notice.sqlstate) for severity, notice in session.notices] == [("WARNING", "55000")]
+        await asyncio.sleep(20)
+        assert events(cluster) == []
 
     def hold(config: Config) -> Config:
         return replace(config, cluster=replace(config.cluster, hold_version=True))

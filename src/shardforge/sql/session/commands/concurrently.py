@@ -65,8 +65,6 @@ async def _analyze(session: SessionState, node: Node) -> str:
         await session.instance.catalog.catch_up()
     ddl = _authorized_ddl(session, "VacuumStmt", node)
     targets, is_full = maintenance.targets(ddl, node), maintenance.is_full(node)
-    if is_full and not session.instance.catalog.coordinator.client.host.gate.allows(erasure.SINCE):
-        raise too_early("VACUUM FULL", erasure.SINCE)
     for target in targets:
         midway = is_full or target is not targets[-1]
         await _step(session, partial(maintenance.analyze, node=node, target=target), midway=midway)
@@ -79,7 +77,10 @@ async def _request_erasure(session: SessionState, ddl: Ddl, tables: list[Table],
     """Request an erasure. Temporary tables do not count, or every role could cause work in all shards."""
     access, tables = ddl.ctx.access, [table for table in tables if not table.temporary_session]
     with_dropped = is_whole and (access is None or access.owns(access.catalog.database))
-    if tables or with_dropped:
+    if not session.instance.catalog.coordinator.client.host.gate.allows(erasure.SINCE):
+        early = too_early("erasure", erasure.SINCE)  # not raised, because the statement succeeds in 0.6.0
+        ddl.ctx.notice("WARNING", early.sqlstate, f"no deleted values are erased: {early.message}", hint=early.hint)
+    elif tables or with_dropped:
         retention = session.instance.config.storage.gc_retention_sec
         notice = await _step(session, lambda ddl: erasure.request(ddl, tables, retention, with_dropped=with_dropped))
         ddl.notice(notice, detail=erasure.DELAYS)
