@@ -42,6 +42,10 @@ def purge(connection: Connection, tenant: TenantRows) -> list[str]:
     except psycopg.Error as error:
         message = f"the rows are deleted, but their values may remain in files: {reason_of(error)}"
         raise QueryError(message, error.sqlstate or "08006", hint="Run the command again.") from None
+    if not any(notice.startswith("erasure ") for notice in notices):  # a cluster before 0.7 starts none
+        message = "the rows are deleted, but their values remain in files, because the cluster started no erasure"
+        hint = "Finish the cluster's upgrade, and run the command again."
+        raise QueryError(message, "55000", detail="\n".join(notices), hint=hint)
     if written := [name for name, found in survey.count_all(connection, tenant).items() if found]:
         message = f"the tenant was erased, but already has new rows in {', '.join(written)}"
         raise QueryError(message, "55000", hint="Stop the tenant's writers, and run the command again.")

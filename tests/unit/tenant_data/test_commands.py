@@ -8,6 +8,7 @@ import stat
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import count
+from unittest.mock import AsyncMock, patch
 
 import psycopg
 import pytest
@@ -18,6 +19,7 @@ import shardforge
 from shardforge.cli.main import app
 from shardforge.errors import DatabaseError
 from shardforge.losses import Losses
+from shardforge.sql.session.commands import concurrently
 from shardforge.tenant_data import changing, erasing, survey
 from tests.e2e.pages import blocks
 
@@ -148,6 +150,13 @@ def test_erase_deletes_all_rows_of_the_tenant_and_no_others(shop, table):
     assert "public.comment: 1 row, through public.task\n" in output
     assert "not the tenant's: public.currency, public.login, public.person\n" in output
     assert "the tenant is erased: 10 rows\n" in output
+
+
+@pytest.mark.interpreted
+def test_erase_fails_if_the_cluster_starts_no_erasure(shop):
+    with patch.object(concurrently, "_request_erasure", AsyncMock()):
+        assert "their values remain in files" in shop.tenant("erase", code=2)
+    assert "will remove deleted values" in shop.tenant("erase")
 
 
 def test_erase_needs_consent_and_a_valid_operand(shop):
