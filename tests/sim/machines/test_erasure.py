@@ -226,7 +226,7 @@ async def test_only_the_keys_wait_for_the_next_backup(cluster: Cluster) -> None:
     client = await with_deleted_rows(cluster)
     await client.run("VACUUM FULL member")
     await until(lambda: events(cluster), TELL_SECONDS + 30)
-    assert "the next backup" in events(cluster)[0]
+    assert "the next full backup" in events(cluster)[0]
     assert {trace[-4:] for trace in traces(cluster[2])} == {"b't'"}
     await protected.release("backup")
     await finished(cluster)

@@ -31,7 +31,7 @@ from shardforge.shard.state.command import WINDOW_RECORD, Collect, Erase, Outcom
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair, Sparse
 
-BACKUP: Final = "the next backup"
+BACKUP: Final = "the next full backup"
 _SWEEPING: Final = "garbage collection"
 
 
