@@ -86,7 +86,7 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
 
 
 def note_rows(reader: AccessReader, found: Pairs, run: Run) -> None:
-    """Leave hints for rows that were just read, because an application often goes on to name them by primary key."""
+    """Leave hints for rows that were just read, because an application often accesses them by primary key next."""
     finder = reader.finder
     if finder is not None and run.seen <= NOTED_MAX:
         finder.note([pair[0] for pair in found], run.exec.hints)
