@@ -477,7 +477,7 @@ def all_pairs(pairs: Iterable[Pair], after: int, until: int) -> list[Pair]:
     return [pair for pair in pairs if newest <= pair[0][-8:] < oldest]
 
 
-def deletion_record_write(engine_key: bytes, since: int) -> Write | None:
+def deletion_record_write(engine_key: bytes, since: int) -> Pair | None:
     """If a garbage collected version is a tombstone later than `since`, return the write of its deletion record."""
     if engine_key[:1] != b"v" or engine_key[-1] & 1:
         return None

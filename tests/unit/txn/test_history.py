@@ -11,6 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.node import Node
 from shardforge.shard.calls.stored import ReadPortion
+from shardforge.shard.leader.sweep import collection
 from shardforge.shard.state.command import Collect
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
@@ -226,3 +227,15 @@ async def test_a_deletion_record_that_is_renewed_during_its_removal_stays(store:
     await store.services.leaders.garbage.forget_deletions(leader)
     await leader.ordered(Collect(()))
     assert [mvcc.time_of(*pair) for pair in leader.engine.scan(*mvcc.deletions_span(key, b"\xff"))] == [later]
+
+
+@pytest.mark.parametrize("share_an_entry", [True, False])
+async def test_a_late_command_does_not_make_a_deletion_record_older(store: Store, share_an_entry: bool) -> None:
+    leader = next(iter(store.services.leaders.led.values()))
+    key = leader.descriptor.span.start + b"row"
+    older, newer = (mvcc.put_version(key, Timestamp(time), None)[0] for time in (2, 3))
+    leader.defer(collection(leader, [newer, older], Timestamp(0), Timestamp(1)), lambda _: None)
+    if not share_an_entry:
+        await leader.ordered(Collect(()))
+    await leader.ordered(collection(leader, [older], Timestamp(0), Timestamp(1)))
+    assert [mvcc.time_of(*pair) for pair in leader.engine.scan(*mvcc.deletions_span(key, b"\xff"))] == [3]

@@ -74,7 +74,7 @@ class ShardErasure:
         """Scan the spans once, whether or not they are dirty. Return whether no garbage is left."""
         leader, until = self.leader, self.until
         compactions = leader.replica.compactions
-        sweep = Sweep(leader.replica, Timestamp(0), seed, SWEEP_PAIRS, self._spans)
+        sweep = Sweep(leader, Timestamp(0), seed, SWEEP_PAIRS, self._spans)
         async with turn:
             while not sweep.done:
                 await self._wait("an old snapshot", lambda: self._garbage.horizon() >= until)

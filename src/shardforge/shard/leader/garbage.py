@@ -43,14 +43,13 @@ from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
 from shardforge.shard.leader.dirt_watch import DirtWatch
-from shardforge.shard.leader.sweep import STONES, STONES_US, Sweep
+from shardforge.shard.leader.sweep import STONES, STONES_US, Sweep, collection
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.engine import EngineClosedError, Pair
 from shardforge.storage.garbage_walk import GarbageWalk
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
@@ -240,7 +239,7 @@ class GarbageCollector:
                     del self._ripe[shard]
             if keys:
                 total += len(keys)
-                command = Collect(keys, horizon, self._oracle.horizon.deletions_since)
+                command = collection(leader, keys, horizon, self._oracle.horizon.deletions_since)
                 leader.defer(command, partial(_note_if_lost, leader, horizon))
         self.collected += total
         return total
@@ -480,7 +479,7 @@ class GarbageCollector:
         leader.unqueued_until = Timestamp(0) if leader.closed_below(until) == until else until
         self._forget_sweeps(shard)
         self._sweeps += 1
-        sweep = Sweep(leader.replica, until, self._sweeps, SWEEP_PAIRS)
+        sweep = Sweep(leader, until, self._sweeps, SWEEP_PAIRS)
         while leader.open and not sweep.done:
             horizon = self.horizon()
             swept_until = min(swept_until, horizon)
@@ -516,8 +515,7 @@ def backed_up_until(leader: Leader) -> Timestamp:
 def expiry_of(leader: Leader, records: list[Pair], until: Timestamp) -> Collect | None:
     """Return the command that removes those of the deletion records that are not later than `until`, if any."""
     keys = mvcc.expired_deletions(records, until)
-    is_checked = leader.host.gate.allows(ClusterVersion.V0_7)  # a replica of 0.6.0 would skip the check, and diverge
-    return Collect(keys, Timestamp(0), until if is_checked else Timestamp(0)) if keys else None
+    return collection(leader, keys, Timestamp(0), until) if keys else None
 
 
 def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:

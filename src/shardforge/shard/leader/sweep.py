@@ -13,14 +13,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import each, run_preemptible, yield_point
-from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Collect, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.shard.leader.leader import Leader
 
 SEEK_PAIRS: Final = 8
 """Seeking to a new span costs as much as reading this many pairs."""
@@ -34,11 +37,16 @@ def is_stone(key: bytes, seed: int) -> bool:
     return not blake2b(key, digest_size=1, salt=seed.to_bytes(8)).digest()[0] % STONES
 
 
+def collection(leader: Leader, keys: Sequence[bytes], horizon: Timestamp, deletions_since: Timestamp) -> Collect:
+    """Return the command that removes these versions or deletion records."""
+    return Collect(keys, horizon, deletions_since, leader.host.gate.allows(ClusterVersion.V0_7))
+
+
 class Sweep:
     """One incremental pass over the spans that are dirty when it starts."""
 
     def __init__(
-        self, replica: Replica, until: Timestamp, seed: int, pairs_max: int, spans: Sequence[Bounds] | None = None
+        self, leader: Leader, until: Timestamp, seed: int, pairs_max: int, spans: Sequence[Bounds] | None = None
     ) -> None:
         """Sweep for unqueued garbage from commits up to `until`. `seed` seeds the choice of stepping stones.
 
@@ -48,7 +56,8 @@ class Sweep:
         """The horizon at which the garbage that this sweep had to retain becomes collectable, or 0 if there is none."""
         self.left_stones = False
         """Whether garbage below the horizon may remain."""
-        self._replica = replica
+        self._leader = leader
+        self._replica = replica = leader.replica
         self._spans = deque(replica.machine.dirt.spans(*replica.descriptor.span.bounds) if spans is None else spans)
         self._until = until
         self._seed = seed
@@ -67,7 +76,8 @@ class Sweep:
         """Remove the garbage among the next pairs, and return the number of keys. Raises: StorageError."""
         keys, size = await run_preemptible(self._next_garbage, horizon), 2 * self._pairs_max
         for at in range(0, len(keys), size):
-            outcome = await self._replica.ordered(Collect(keys[at : at + size], horizon, deletions_since))
+            command = collection(self._leader, keys[at : at + size], horizon, deletions_since)
+            outcome = await self._replica.ordered(command)
             self.left_stones |= outcome is not Outcome.APPLIED
         return len(keys)
 

@@ -121,7 +121,12 @@ class Collect(msgspec.Struct, frozen=True, array_like=True, tag=7):
     deletions_since: Timestamp = Timestamp(0)
     """The keys of tombstones after this timestamp are retained for the next backup. If 0, none are.
 
-    Since 0.7, this also protects the deletion records among `engine_keys`.
+    With `is_checked`, this also protects the deletion records among `engine_keys`.
+    """
+    is_checked: bool = False
+    """Whether a deletion record is kept if another command has renewed it since the leader listed the keys.
+
+    This needs cluster version 0.7, because a replica of 0.6.0 would skip the check, and diverge.
     """
 
 
