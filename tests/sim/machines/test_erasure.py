@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -241,6 +242,17 @@ async def test_only_an_owner_gets_an_erasure_and_its_time(cluster: Cluster) -> N
     await run_each(session, "RESET ROLE", "VACUUM FULL t")
     notice = session.notices[-1][1].message
     assert re.fullmatch(r"erasure 1 will remove deleted values from all files by [-\d]{10} [:\d]{8} UTC", notice)
+
+
+@given_by(run_scene, nodes=1)
+async def test_the_stated_time_allows_for_the_keys_that_backups_need(cluster: Cluster) -> None:
+    session, protected = cluster.direct(1), cluster[1].store.protected_timestamps
+    await protected.keep("backup", await protected.begin("backup", 10), 35 * 86400, versions=False)
+    await run_each(session, "VACUUM FULL")
+    notice = session.notices[-1][1]
+    keys, values = (re.search(r"([-\d]{10} [:\d]{8}) UTC", text)[1] for text in (notice.message, notice.detail))
+    assert (datetime.fromisoformat(keys) - datetime.fromisoformat(values)).days == 34
+    assert "a full backup" in notice.detail
 
 
 def test_vacuum_full_only_warns_during_an_upgrade() -> None:

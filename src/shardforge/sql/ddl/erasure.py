@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.feeds.protected_timestamps import read_protected
 from shardforge.versions import ClusterVersion
 
 SINCE: Final = ClusterVersion.V0_7
@@ -44,8 +45,8 @@ SLACK_SECONDS: Final = 120
 """The time allowed for a joined request, commit records, lagging replicas and polls."""
 BYTES_PER_SECOND: Final = 500_000
 """The stored bytes that an erasure is assumed to scan and rewrite per second."""
-DELAYS: Final = (
-    "Open transactions, backups, replication slots and nodes that are down delay it."
+_DELAYS: Final = (
+    "Open transactions, running backups, replication slots and nodes that are down delay it."
     " `shardforge cluster events` shows when it has finished."
 )
 _EVERYTHING: Final = [(KEY_SPACE_START, KEY_SPACE_END)]
@@ -103,8 +104,31 @@ def with_request(requests: Requests, new: Request, *, is_last_recent: bool) -> R
     return replace(requests, unfinished=[*queue[:-1], joined])
 
 
-async def request(ddl: Ddl, tables: Sequence[Table], retention_seconds: int, *, with_dropped: bool) -> str:
-    """Request the erasure of what was deleted from `tables` before this statement. Returns the text of the notice.
+class Deadline(NamedTuple):
+    """When an erasure will end, in microseconds since 1970."""
+
+    number: int
+    values_us: int
+    keys_us: int
+    """This is later if incremental backups need the keys of deleted rows."""
+
+    def notice(self) -> tuple[str, str]:
+        """Return the message and the detail for the user. The message is true for keys too."""
+        message = f"erasure {self.number} will remove deleted values from all files by {_shown(self.keys_us)}"
+        if self.keys_us == self.values_us:
+            return message, _DELAYS
+        return message, (
+            f"Only the keys of deleted rows, including indexed values, remain after {_shown(self.values_us)}."
+            f" Incremental backups need them, so a full backup to each destination removes them sooner. {_DELAYS}"
+        )
+
+
+def _shown(time_us: int) -> str:
+    return f"{datetime.fromtimestamp(time_us / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+async def request(ddl: Ddl, tables: Sequence[Table], retention_seconds: int, *, with_dropped: bool) -> Deadline:
+    """Request the erasure of what was deleted from `tables` before this statement.
 
     `with_dropped` includes the tables that no longer exist.
     """
@@ -123,10 +147,11 @@ async def request(ddl: Ddl, tables: Sequence[Table], retention_seconds: int, *, 
     is_last_recent = any(coordinator.oracle.age_us(last.opened) < JOIN_US for last in requests.unfinished[-1:])
     requests = with_request(requests, Request(0, now, now, scope, size, awaits_drops), is_last_recent=is_last_recent)
     transaction.put(REQUESTS_KEY, msgspec.msgpack.encode(requests))
-    work_seconds = sum(one.size_bytes for one in requests.unfinished) / BYTES_PER_SECOND
-    due_us = coordinator.oracle.expiry_us(now, retention_seconds + SLACK_SECONDS + work_seconds)
-    due = datetime.fromtimestamp(due_us / 1e6, UTC)
-    return f"erasure {requests.last_number} will remove deleted values from all files by {due:%Y-%m-%d %H:%M:%S} UTC"
+    work_seconds = SLACK_SECONDS + sum(one.size_bytes for one in requests.unfinished) / BYTES_PER_SECOND
+    values_us = coordinator.oracle.expiry_us(now, retention_seconds + work_seconds)
+    expiries = [one.expires_us for one in (await read_protected(transaction)).values() if not one.versions]
+    keys_us = max([values_us, *(expiry + int(work_seconds * 1e6) for expiry in expiries)])
+    return Deadline(requests.last_number, values_us, keys_us)
 
 
 async def has_drops(coordinator: Coordinator, transaction: Transaction, until: Timestamp) -> bool:

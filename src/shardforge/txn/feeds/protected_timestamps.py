@@ -56,7 +56,7 @@ class ProtectedTimestamps:
 
     async def rows(self) -> Rows:
         """Return the current protected timestamps by name."""
-        return await transact(self._coordinator, _read)
+        return await transact(self._coordinator, read_protected)
 
     def local_rows(self) -> Rows:
         """Like `rows`, for the controller. It avoids a transaction, which would allocate timestamps in an idle cluster.
@@ -130,7 +130,7 @@ class ProtectedTimestamps:
         async def write(transaction: Transaction) -> Rows:
             await lock_protected(transaction)
             transaction.begin_statement()
-            rows = await _read(transaction)
+            rows = await read_protected(transaction)
             row = decide(rows, await transaction.read_timestamp())
             if rows.pop(name, None) != row:
                 await write_protected(transaction, name, row)
@@ -148,6 +148,12 @@ class ProtectedTimestamps:
 async def lock_protected(transaction: Transaction) -> None:
     """Lock out all other transactions from changing protected timestamps."""
     await transaction.lock([_CHANGE_LOCK], LockStrength.UPDATE, WaitPolicy.BLOCK)
+
+
+async def read_protected(transaction: Transaction) -> Rows:
+    """Return the protected timestamps by name."""
+    chunks = transaction.scan(PROTECTED_START, _PROTECTED_END)
+    return {_name_of(key): decode_protected(value) async for chunk in chunks for key, value in chunk}
 
 
 async def write_protected(transaction: Transaction, name: str, row: ProtectedTimestamp | None) -> None:
@@ -175,8 +181,3 @@ def _unless_renewed(name: str, expired: ProtectedTimestamp, rows: Rows, _: Times
 
 def _name_of(key: bytes) -> str:
     return key[len(PROTECTED_START) + 1 : -2].decode()
-
-
-async def _read(transaction: Transaction) -> Rows:
-    chunks = transaction.scan(PROTECTED_START, _PROTECTED_END)
-    return {_name_of(key): decode_protected(value) async for chunk in chunks for key, value in chunk}

@@ -82,8 +82,9 @@ async def _request_erasure(session: SessionState, ddl: Ddl, tables: list[Table],
         ddl.ctx.notice("WARNING", early.sqlstate, f"no deleted values are erased: {early.message}", hint=early.hint)
     elif tables or with_dropped:
         retention = session.instance.config.storage.gc_retention_sec
-        notice = await _step(session, lambda ddl: erasure.request(ddl, tables, retention, with_dropped=with_dropped))
-        ddl.notice(notice, detail=erasure.DELAYS)
+        due = await _step(session, lambda ddl: erasure.request(ddl, tables, retention, with_dropped=with_dropped))
+        message, detail = due.notice()
+        ddl.notice(message, detail=detail)
 
 
 async def _build(session: SessionState, index: IndexId) -> None:
