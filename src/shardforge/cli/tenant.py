@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Annotated, Any
 
@@ -21,11 +22,15 @@ DatabaseOption = Annotated[str, typer.Option(help="The database that contains th
 DEFAULT_DATABASE = "shardforge"
 TOP_SECONDS = 30.0
 """Longer than a node waits for the samples of the others."""
+_QUOTED = '"(?:[^"]|"")+"'
+_QUALIFIED = re.compile(rf"(?:(.*?)\.)??({_QUOTED}|[^.]*)", re.DOTALL)
 
 
 def schema_and_name(table: str) -> tuple[str, str]:
-    """Parse a table given as [SCHEMA.]NAME."""
-    schema, _, name = table.rpartition(".")
+    """Parse a table given as [SCHEMA.]NAME. Either part may be quoted as in SQL, and keeps its case without quotes."""
+    found = _QUALIFIED.fullmatch(table)
+    assert found is not None, "every text has a last part"
+    schema, name = (part[1:-1].replace('""', '"') if re.fullmatch(_QUOTED, part) else part for part in found.groups(""))
     return schema or "public", name
 
 

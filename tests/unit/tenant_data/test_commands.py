@@ -226,6 +226,18 @@ def test_tables_without_foreign_keys_are_matched_by_name_and_by_the_equality_of_
     assert database.sql("SELECT org_id::text, b FROM task, pair") == [("b", "y")]
 
 
+def test_tables_are_named_as_the_commands_print_them_or_without_quotes(server):
+    database = Database(
+        server,
+        """CREATE SCHEMA "a.b"; CREATE TABLE "Task" (org_id int) WITH (shard_key = 'org_id');
+        CREATE TABLE "a.b"."c.""d" (org_id int) WITH (shard_key = 'org_id');
+        INSERT INTO "Task" VALUES (7); INSERT INTO "a.b"."c.""d" VALUES (7)""",
+    )
+    dotted = '"a.b"."c.""d"'
+    assert "erased: 1 row" in database.tenant("erase", "--table", dotted, "--exclude", 'public."Task"')
+    assert "erased: 1 row" in database.tenant("erase", "--table", "Task", "--exclude", dotted)
+
+
 def test_erase_reports_the_rows_that_no_enforced_foreign_key_protects(server):
     database = Database(
         server,
