@@ -91,8 +91,8 @@ COMPILED: Final = {
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
     "storage": (
-        "batches change_notes gaps garbage_walk hot_rows mvcc neighbours newest_cache recent_versions tally "
-        "vacancies vacancy_search version_scan"
+        "batches change_notes gaps garbage_walk hot_rows index_changes mvcc neighbours newest_cache recent_versions "
+        "tally vacancies vacancy_search version_scan"
     ),
     "storage.rocksdb": "engine memory mirror native_batch reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",

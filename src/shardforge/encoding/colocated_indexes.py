@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.encoding.key_lengths import TERMINATED, WIDTHS, past_terminator
-from shardforge.encoding.keys import declared_key, range_prefix
+from shardforge.encoding.keys import declared_key, prefix_end, range_prefix
 from shardforge.encoding.storedtypes import kind_of
 
 VARIABLE: Final = 0
@@ -30,6 +30,21 @@ class ColocatedIndex:
         self.shape = shape
         self.numbers = numbers
         """The numbers of the table and the index, as they are stored in keys."""
+
+    def onward(self, key: bytes) -> bytes | None:
+        """Return None for a key of this index. Otherwise the index has no key from there up to the returned bound."""
+        at = shard_key_end(key, self.shape)
+        numbers = key[at : at + NUMBERS_BYTES]
+        if at >= len(key):
+            return key
+        if numbers == self.numbers:
+            return None
+        return key[:at] + self.numbers if numbers < self.numbers else prefix_end(key[:at])
+
+    def precedes(self, key: bytes) -> bool:
+        """Whether a key belongs to an index with higher numbers."""
+        at = shard_key_end(key, self.shape)
+        return key[at : at + NUMBERS_BYTES] > self.numbers
 
 
 def colocated_index(table: int, index: int, shard_oids: Sequence[int]) -> ColocatedIndex | None:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge import limits
-from shardforge.encoding.colocated_indexes import NUMBERS_BYTES, ColocatedIndex, hash_at, shard_key_end
-from shardforge.encoding.keys import colocated_boundary, is_colocated, prefix_end
+from shardforge.encoding.colocated_indexes import ColocatedIndex, hash_at
+from shardforge.encoding.keys import colocated_boundary, is_colocated
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Walk
 from shardforge.storage.gaps import Gaps
@@ -86,22 +86,18 @@ class VacancySearch:
 
     def _examine(self, walk: Walk, gaps: Gaps, end: bytes, high: bytes) -> int:
         """Classify the hash at whose first pair the iterator is. Unless it is occupied, move on to the bound `end`."""
-        own, contents, limit = self._index.numbers, NOTHING, self.seeks + HASH_SEEKS_MAX
+        contents, limit = NOTHING, self.seeks + HASH_SEEKS_MAX
         while True:
             engine_key: bytes | None = walk.key()
             if engine_key is None or engine_key >= end:
                 return contents
             key = mvcc.key_of(engine_key)
-            at = shard_key_end(key, self._index.shape)
-            numbers = key[at : at + NUMBERS_BYTES]
             if self.seeks >= limit:
                 return OCCUPIED
-            if at >= len(key):
-                bound = key
-            elif numbers < own:
-                bound = key[:at] + own
-            elif numbers > own:
-                contents, bound = max(contents, OTHERS), prefix_end(key[:at])
+            bound = self._index.onward(key)
+            if bound is not None:
+                if self._index.precedes(key):
+                    contents = max(contents, OTHERS)
             elif mvcc.is_row(engine_key) or not mvcc.seen_by(engine_key, self._timestamp):
                 return OCCUPIED
             else:  # each seek lands on a key's newest version, so this row is deleted

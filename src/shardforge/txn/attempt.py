@@ -112,9 +112,13 @@ def _checks(
     if reads is not None and snapshot:
         for key in each(reads.keys):
             _read_batch(checks, router.shard_of(key), snapshot).keys.append(key)
-        for span in each(reads.spans):
+        for position, span in enumerate(each(reads.spans)):
+            index = reads.indexes.get(position)
             for shard, low, high in router.shards_of(span[0], span[1]):
-                _read_batch(checks, shard, snapshot).spans.append((low, high))
+                batch = _read_batch(checks, shard, snapshot)
+                if index is not None:
+                    batch.indexes[len(batch.spans)] = index.shape, index.numbers
+                batch.spans.append((low, high))
     return checks
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import enum
 from typing import NamedTuple
 
+from shardforge.encoding.colocated_indexes import ColocatedIndex, colocated_index
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.locks import LockStrength
+from shardforge.txn.remote_filter import IndexKeys
 
 
 class Isolation(enum.Enum):
@@ -66,11 +68,13 @@ class HeldLock(NamedTuple):
 class ReadSet:
     """The keys and spans that a transaction has read. A span's bounds grow as its scan advances."""
 
-    __slots__ = ("keys", "spans")
+    __slots__ = ("indexes", "keys", "spans")
 
     def __init__(self) -> None:
         self.keys: KeyTable[None] = KeyTable()
         self.spans: list[list[bytes]] = []
+        self.indexes: dict[int, ColocatedIndex] = {}
+        """The index that was read, by the position of each span that also contains the keys of other indexes."""
 
     def forget_keys(self) -> None:
         """Replace the keys with covering spans. A change between two keys then counts as a conflict too. May yield."""
@@ -79,8 +83,17 @@ class ReadSet:
         self.spans += [[start, end] for start, end in spans.bounds]
         self.keys.clear()
 
-    def open_span(self, start: bytes, end: bytes, *, reverse: bool) -> list[bytes]:
+    def open_span(self, edge: bytes, index: ColocatedIndex | None) -> list[bytes]:
         """Add an empty span at the starting point of a scan, and return it for the scan to extend."""
-        span = [end, end] if reverse else [start, start]
+        if index is not None:
+            self.indexes[len(self.spans)] = index
+        span = [edge, edge]
         self.spans.append(span)
         return span
+
+    def add_whole(self, keys: IndexKeys) -> None:
+        """Add all keys of a table or an index, for a statement that reads a copy of them."""
+        place = keys.place()
+        index = None if place is None else colocated_index(*place)
+        for start, end in keys.whole():
+            self.open_span(start, index)[1] = end

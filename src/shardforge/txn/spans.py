@@ -62,6 +62,7 @@ class SpanScan(Scan):
         self._view = view
         self._coordinator = coordinator
         self._remote_filter = remote_filter
+        self._interleaved = None if remote_filter is None else remote_filter.interleaved
         self._timestamp = Timestamp(0)
         self._versions: VersionScan | None = None
         self._number = -1
@@ -101,8 +102,7 @@ class SpanScan(Scan):
         if versions is None:
             self._timestamp = self._view.snapshot or await self._view.read_timestamp()
             self._coordinator.snapshots.pin(self._timestamp)
-            interleaved = None if self._remote_filter is None else self._remote_filter.interleaved
-            versions = self._versions = VersionScan(self._timestamp, self.reverse, interleaved)
+            versions = self._versions = VersionScan(self._timestamp, self.reverse, self._interleaved)
         found: Chunk = []
         self.numbers = []
         waited: Shard | None = None
@@ -154,7 +154,8 @@ class SpanScan(Scan):
         self._last_row = None
         view = self._view
         if view.reads is not None:
-            self._read_span = view.reads.open_span(start, end, reverse=self.reverse)
+            index = None if self._interleaved is None else self._interleaved.index
+            self._read_span = view.reads.open_span(end if self.reverse else start, index)
         self._close_own_writes()
         if view.writes.values:  # this may yield, so it must precede any shard lookup
             self._own = SpanWrites(view.writes, start, end, min(goal, self.most), reverse=self.reverse)

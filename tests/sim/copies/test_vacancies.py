@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import product
 from pathlib import Path
 
 import pytest
 
+from shardforge.encoding.colocated_indexes import ColocatedIndex
 from shardforge.encoding.keys import colocated_boundary, hash16_of
 from shardforge.shard.calls.commits import Finish
 from shardforge.shard.copies.mirror import Mirror
+from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.sim.network import RAFT
 from shardforge.sql.bulk import choice
 from shardforge.sql.types import oids
 from shardforge.storage.gaps import Gaps
+from shardforge.storage.index_changes import ChangeSearch
 from tests.sim.copies.stage import ADD, SNAPSHOT, Stage, play
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient, until
@@ -25,6 +29,7 @@ COLUMNS = "(tenant int, id int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'ten
 POLL = "SELECT tenant FROM outbox"
 LEADER, FOLLOWER, LEADER_MIRROR, FOLLOWER_MIRROR = NODES = 1, 2, 4, 5
 TENANTS = range(1, 31)
+BY_HASH = sorted(TENANTS, key=lambda tenant: hash16_of((tenant,), (oids.INT4,)))
 MIDDLE = colocated_boundary(0x8000)
 
 
@@ -74,8 +79,7 @@ async def rows_come_as_intents_and_with_a_merge(s: Stage) -> None:
     await all_see(clients, [])
     unfinished = s.cluster.hold(Finish, count=None)
     writer = await s.cluster.session(3)
-    by_hash = sorted(TENANTS, key=lambda tenant: hash16_of((tenant,), (oids.INT4,)))
-    outermost = sorted([by_hash[0], by_hash[-1]])
+    outermost = sorted([BY_HASH[0], BY_HASH[-1]])
     await writer.run(f"INSERT INTO outbox SELECT unnest(ARRAY{outermost}), 1")
     await unfinished.caught()
     reading = asyncio.create_task(all_see(clients, outermost))
@@ -99,6 +103,45 @@ async def rows_come_with_a_snapshot(s: Stage) -> None:
     await until(lambda: machine.engine is not engine, 3)
     await s.cluster.lead(1, FOLLOWER)
     await all_see([clients[0], await s.cluster.session(FOLLOWER)], [7])
+
+
+async def serializable_scans_meet_writers(s: Stage) -> None:
+    """A scan of the outbox conflicts with the outbox's writers only, whether their commits are applied or pending."""
+    clients = await pollers(s)
+    await s.cluster.split(1, MIDDLE)
+    writer = await s.cluster.session(3)
+    first, *_, last = BY_HASH
+    for row, (client, table, is_pending) in enumerate(product(clients[:3], ("task", "outbox"), (False, True)), 2):
+        await client.run("BEGIN ISOLATION LEVEL SERIALIZABLE", POLL, f"INSERT INTO task VALUES (1, -{row})")
+        unfinished = s.cluster.hold(Finish, count=None) if is_pending else None
+        anchored = f"INSERT INTO task VALUES ({first}, {row}), ({first}, {100 + row})"  # the larger part is no intent
+        await writer.run("BEGIN", anchored, f"INSERT INTO {table} VALUES ({last}, {row})", "COMMIT")
+        await asyncio.sleep(0.1)
+        assert await client.outcome("COMMIT") == ("ok" if table == "task" else "40001")
+        if unfinished is not None:
+            unfinished.release()
+        await writer.run("DELETE FROM outbox")
+        await asyncio.sleep(0.3)
+
+
+def test_a_serializable_scan_conflicts_with_its_own_table_only() -> None:
+    play(serializable_scans_meet_writers)
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        (ChangeSearch.step, "self.found = True", "pass"),
+        (PendingCommit.touches, "if bound is None:\n                    break", "bound = bound or end"),
+        (ColocatedIndex.onward, "numbers == self.numbers", "True"),
+    ],
+    ids=["misses a version", "misses an intent", "counts others"],
+)
+def test_a_wrong_search_for_changes_is_noticed(mistake) -> None:
+    with mutated(*mistake), pytest.raises(AssertionError) as noticed:
+        play(serializable_scans_meet_writers)
+    assert noticed.traceback[-1].path == Path(__file__), "a client notices it"
 
 
 MERGED = "absorbed keys\n            self.gaps.clear()"

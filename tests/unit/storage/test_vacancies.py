@@ -14,9 +14,10 @@ from shardforge.encoding.keys import colocated_boundary, colocated_prefix, prefi
 from shardforge.encoding.storedtypes import KIND_OF
 from shardforge.sql.catalog.keyspace import onward_function, owner_function
 from shardforge.sql.types import oids
-from shardforge.storage import mvcc, vacancies, vacancy_search, version_scan
+from shardforge.storage import index_changes, mvcc, vacancies, vacancy_search, version_scan
 from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.gaps import Gaps
+from shardforge.storage.index_changes import ChangeSearch
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -77,6 +78,13 @@ class Shard:
                 walk = None
         return found
 
+    def search_changes(self, index: Index, after: int, start: bytes = b"g", end: bytes = b"h") -> ChangeSearch:
+        search = ChangeSearch(self.engine, self.gaps, colocated_index(*index), (start, end), after, self.now)
+        with closing(search):
+            while search.step():
+                pass
+        return search
+
     def cost(self, index: Index, rows: int, at: int = 0) -> int:
         assert len(self.scan(index, at or self.now)) == rows
         return self.looked
@@ -117,6 +125,11 @@ def play(engine: Engine, seed: int) -> None:
             start, end = draw.choice([(b"g", b"h"), (b"g", draw.choice(inner)), (draw.choice(inner), b"h")])
             owns = owner_function(*index)
             expected = [(key, value) for key, _, value in mvcc.scan(engine, start, end, at) if owns(key)]
+            if turn % 2:  # a search for changes finds vacancies too, and may be the first to use them
+                present = [(key, value) for key, _, value in mvcc.scan(engine, start, end, shard.now) if owns(key)]
+                is_written = any(owns(one.key) for one in mvcc.versions_in(engine, start, end, at, shard.now))
+                found = shard.search_changes(index, at, start, end).found
+                assert (present != expected) <= found <= is_written, f"seed {seed}"
             assert shard.scan(index, at, start, end, walk) == expected, f"seed {seed}"
 
 
@@ -131,6 +144,7 @@ def test_readers_see_the_same_when_they_skip_vacancies(engine: Engine) -> None:
 def test_readers_see_the_same_when_searches_are_short_and_indexes_are_evicted(engine: Engine, monkeypatch) -> None:
     monkeypatch.setattr(version_scan, "LOOKED_MAX", 5)
     monkeypatch.setattr(version_scan, "PASSED_MIN", 2)
+    monkeypatch.setattr(index_changes, "MOVES_MAX", 2)
     monkeypatch.setattr(vacancy_search, "MISSES_MIN", 1)
     monkeypatch.setattr(vacancy_search, "HASH_SEEKS_MAX", 6)
     monkeypatch.setattr(vacancies, "INDEXES_MAX", 3)
@@ -148,6 +162,7 @@ MISTAKES = {
     "a later deletion counts": (VacancySearch._examine, " or not mvcc.seen_by(engine_key, self._timestamp)", ""),
     "later tables are overlooked": (VacancySearch._examine, "max(contents, OTHERS)", "contents"),
     "an outdated iterator searches": (VacancySearch.skip, " and walk.is_current()", ""),
+    "a deleted row is no change": (ChangeSearch.__init__, "VacancySearch(index, after)", "VacancySearch(index, until)"),
 }
 
 
@@ -194,6 +209,15 @@ def test_a_scan_pays_for_other_tenants_once(engine: Engine) -> None:
     shard.write([key_of(OUTBOX, tenant) for tenant in range(5)], b"row")
     assert shard.cost(OUTBOX, 5) < 50
     assert shard.cost(LATER, 0) < 5, "a new table inherits the vacancies"
+
+
+def test_a_search_for_changes_pays_for_other_tenants_once(engine: Engine) -> None:
+    shard = Shard(engine)
+    shard.write([key_of(OUTBOX, tenant) for tenant in range(5)], b"row")
+    shard.write([key_of(TASK, tenant, row) for tenant in range(200) for row in range(10)], b"row")
+    first, second = (shard.search_changes(OUTBOX, 1) for _ in range(2))
+    assert (first.found, second.found) == (False, False)
+    assert second.moves < 50 < first.moves < 600
 
 
 @pytest.mark.parametrize("is_collected", [False, True])

@@ -26,6 +26,11 @@ class Reads(msgspec.Struct, frozen=True, array_like=True):
     snapshot: Timestamp
     keys: list[bytes]
     spans: list[Bounds]
+    indexes: dict[int, tuple[tuple[int, ...], bytes]] = {}
+    """The shape and numbers of a `ColocatedIndex`, by the position of a span in which only that index was read.
+
+    Release 0.6.0 ignores this, and so reports more conflicts.
+    """
 
 
 class OnePhaseCommit(TxnCall["Decided"], frozen=True, tag=11):

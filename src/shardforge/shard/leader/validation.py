@@ -1,7 +1,8 @@
 """Validates a commit after its timestamp is allocated: its locks must be held and its reads unchanged (rule R3).
 
 Only serializable transactions send a read set. It counts as changed if another transaction wrote to one of its keys or
-spans after the snapshot, or has a pending commit there that may get an earlier timestamp than this commit.
+spans after the snapshot, or has a pending commit there that may get an earlier timestamp than this commit. In a
+span of tables with a shard key, only the keys of the scanned index count.
 
 Validating many rows yields to other tasks. That is safe, because any commit that starts in the meantime gets a later
 timestamp.
@@ -12,8 +13,9 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge import limits
+from shardforge.encoding.colocated_indexes import ColocatedIndex
 from shardforge.errors import DatabaseError, TransactionError
-from shardforge.ids import INFINITY, Timestamp, TxnId
+from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import unbroken, yield_now
 from shardforge.shard.calls.commits import Check, Reads
@@ -23,6 +25,7 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Outline
+from shardforge.storage.index_changes import ChangeSearch
 
 CHECKS_A_TURN: Final = limits.declare(__name__, "CHECKS_A_TURN", 256, small=2)
 """The number of keys or spans that are validated between yields."""
@@ -61,8 +64,10 @@ async def check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp
         if not number % CHECKS_A_TURN:
             await yield_now()
             leader.check()
-    for number, (start, end) in enumerate(reads.spans, 1):
-        if await _span_changed(leader, txn, start, end, since, until):
+    for number, span in enumerate(reads.spans, 1):
+        only = reads.indexes.get(number - 1)
+        index = None if only is None else ColocatedIndex(only[0], only[1])
+        if await _span_changed(leader, txn, span, index, since, until):
             raise _dependency_failure()
         if not number % CHECKS_A_TURN:
             await yield_now()
@@ -94,12 +99,22 @@ def _key_changed(shard: ShardReader, txn: TxnId, key: bytes, since: Timestamp, u
 
 
 async def _span_changed(
-    shard: ShardReader, txn: TxnId, start: bytes, end: bytes, since: Timestamp, until: Timestamp
+    leader: Leader, txn: TxnId, span: Bounds, index: ColocatedIndex | None, since: Timestamp, until: Timestamp
 ) -> bool:
-    for commit in shard.pending.commits.values():
-        if commit.txn != txn and _may_commit_between(commit, since, until) and commit.touches(start, end):
+    start, end = span
+    for commit in leader.pending.commits.values():
+        if commit.txn != txn and _may_commit_between(commit, since, until) and commit.touches(start, end, index):
             return True
-    for number, found in enumerate(mvcc.version_portions(Outline(shard.engine), start, end, since, until)):
+    if index is not None:
+        search = ChangeSearch(leader.engine, leader.gaps, index, span, since, until)
+        try:
+            while search.step():
+                await yield_now()
+                leader.check()  # after the tenure, the vacancies may describe another engine
+        finally:
+            search.close()
+        return search.found
+    for number, found in enumerate(mvcc.version_portions(Outline(leader.engine), start, end, since, until)):
         if found:
             return True
         if number:

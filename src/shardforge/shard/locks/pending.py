@@ -27,7 +27,9 @@ import enum
 from abc import abstractmethod
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
+from typing import Final
 
+from shardforge.encoding.colocated_indexes import ColocatedIndex
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler import chunks
 from shardforge.scheduler.keytables import KeyTable
@@ -35,6 +37,8 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.locks.footprint import footprint_of
 from shardforge.shard.locks.key_spans import KeySpans
 
+SEEKS_MAX: Final = 256
+"""`touches` cannot yield. After this many runs of other indexes' keys, it assumes that a wanted key follows."""
 _NOTHING_BELOW: dict[bytes, PendingCommit] = {}
 
 
@@ -121,14 +125,20 @@ class PendingCommit:
             return self.timestamp <= timestamp
         return self.floor < timestamp
 
-    def touches(self, start: bytes, end: bytes) -> bool:
-        """Whether any of the keys is, or might be, in [start, end)."""
+    def touches(self, start: bytes, end: bytes, index: ColocatedIndex | None = None) -> bool:
+        """Whether any of the keys is, or might be, in [start, end), and belongs to `index` if that is given."""
         if self.spans is not None and self.spans.first_in(start, end) is not None:
             return True
         if self.places:
             return any(place < end and start[: len(place)] <= place for place in self.places)
         keys = self.sorted_keys()
         at = bisect_left(keys, start, self._resolved)
+        if index is not None:
+            for _ in range(SEEKS_MAX):
+                bound = index.onward(keys[at]) if at < len(keys) and keys[at] < end else None
+                if bound is None:
+                    break
+                at = bisect_left(keys, bound, at + 1)
         return at < len(keys) and keys[at] < end
 
     def may_write(self, index: bytes, onward: Callable[[bytes, bool], bytes | None]) -> bool:

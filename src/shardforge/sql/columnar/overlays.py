@@ -121,7 +121,7 @@ async def view_of(run: Run, tables: Sequence[Table]) -> View:
         space = IndexSpace(table, table.indexes[0])
         spans, owns = space.whole(), space.owner()
         if transaction.reads is not None:
-            transaction.reads.spans += [[start, end] for start, end in spans]
+            transaction.reads.add_whole(space)
         written = (key for start, end in spans for key, _ in transaction.writes.in_span(start, end))
         keys = list(islice(filter(owns, written), ROWS_MAX + 1))
         if len(keys) > ROWS_MAX:

@@ -167,7 +167,7 @@ class VectorIndex:
             if found is None:
                 return None
             if transaction.reads is not None:  # any new row could be nearer
-                transaction.reads.spans += [[start, end] for start, end in self._changes.spans]
+                transaction.reads.add_whole(self._changes.space)
             return Proposal([*found[0], *differing, *entries.odd], found[1], len(entries.slots))
 
     async def _on_thread[T](self, call: Callable[[], T]) -> T:
