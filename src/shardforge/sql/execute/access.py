@@ -145,8 +145,8 @@ class AccessReader:
         assert self.finder is not None, "it guesses"
         return None if _has_null(values) else self.finder.guess(values, hints)
 
-    def is_wrong_guess(self, key: bytes, hints: RowHints, *, is_found: bool) -> bool:
-        """Whether the row may exist although the key from `row_key` has none. If so, the guess is not repeated."""
+    def discard_guess(self, key: bytes, hints: RowHints, *, is_found: bool) -> bool:
+        """Discard the key from `row_key` if it was a guess and has no row. Return True if so: the row may exist."""
         if is_found or not self.guesses:
             return False
         assert self.finder is not None, "it guesses"

@@ -98,7 +98,7 @@ async def by_primary_key(reader: AccessReader, guesses: Guesses, run: Run) -> di
     found: dict[bytes, Pair] = {}
     for (entry, key), value in zip(guessed, await run.reader.get_many([one[1] for one in guessed]), strict=True):
         if value is None:
-            reader.is_wrong_guess(key, run.exec.hints, is_found=False)
+            reader.discard_guess(key, run.exec.hints, is_found=False)
         else:
             found[entry] = key, value
     others = await present([entry for entry in guesses if entry not in found], run)

@@ -141,7 +141,7 @@ class LockedSource:
         guess = scan.row_key(run, hints)
         if guess is not None:
             found = [] if guess == locks.last_missing else await self._lock_and_read([guess], scan, run)
-            if not scan.access.is_wrong_guess(guess, hints, is_found=bool(found)):
+            if not scan.access.discard_guess(guess, hints, is_found=bool(found)):
                 return found
         searched = await self._search_and_lock(run)
         locks.last_by_key = None  # as in `_lock_and_read`

@@ -114,7 +114,7 @@ class ChangeByKey(OneRow):
     """Locks and modifies the row that a condition on the full primary key selects.
 
     The row's key can be a guess (`row_finder`). The caller of `change_key` or `change_locked` must then decline if
-    there is no row (`AccessReader.is_wrong_guess`).
+    there is no row (`AccessReader.discard_guess`).
     """
 
     __slots__ = ("_filter", "_reader", "_used", "access", "strength")
@@ -137,7 +137,7 @@ class ChangeByKey(OneRow):
         if (
             isinstance(rows, list)
             and not rows
-            and self.access.is_wrong_guess(key, context.hints, is_found=store.is_found)
+            and self.access.discard_guess(key, context.hints, is_found=store.is_found)
         ):
             return None
         return rows

@@ -121,7 +121,7 @@ class ShortQuery:
         """Return the result of a query that `reads_one_row`, given the value of its key, or None for a wrong guess."""
         assert self._by_key is not None, "it reads one row"
         access = self._by_key.access
-        if access.is_wrong_guess(key, context.hints, is_found=value is not None):
+        if access.discard_guess(key, context.hints, is_found=value is not None):
             return None
         context.usage.of(access.used).count_lookup(value)
         if value is not None and access.finder is not None:

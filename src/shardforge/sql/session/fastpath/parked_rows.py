@@ -123,7 +123,7 @@ class ParkedChange(_ParkedForRow):
         missing = self._missing
         store = InTransaction(missing.context.session, self._transaction, self._change.table)
         rows = self._change.change_locked(store, missing.ctx, missing.key, self._value)
-        if not rows and self._change.access.is_wrong_guess(missing.key, missing.context.hints, is_found=store.is_found):
+        if not rows and self._change.access.discard_guess(missing.key, missing.context.hints, is_found=store.is_found):
             return None
         if rows is not None:
             self._change.count(missing.context.usage, store.is_found, bool(rows))

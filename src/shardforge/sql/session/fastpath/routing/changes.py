@@ -203,7 +203,7 @@ class RoutedChange(Parked):
         self._backoff.succeeded()
         change, is_changed, result = self._change, bool(made.timestamp), self._returned or made.result
         is_found, hints = is_changed or result == FILTERED, self._context.hints
-        if isinstance(change, ChangeByKey) and change.access.is_wrong_guess(self._key, hints, is_found=is_found):
+        if isinstance(change, ChangeByKey) and change.access.discard_guess(self._key, hints, is_found=is_found):
             return None
         self._session.instance.telemetry.ways[execution_paths.LONE_CHANGE].taken += 1
         change.count(self._context.usage, is_found, is_changed)
