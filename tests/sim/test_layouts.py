@@ -12,6 +12,7 @@ from shardforge.sql.ddl.backfill import rewrite
 from shardforge.sql.ddl.tables import alter_table
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.dml.rowwriter import IndexWriter
+from shardforge.storage.index_changes import ChangeSearch
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
@@ -52,8 +53,14 @@ def test_a_build_that_skips_the_global_index_is_noticed() -> None:
 
 @pytest.mark.mutant
 def test_a_build_that_trusts_a_miss_in_the_guessed_tenant_is_noticed() -> None:
-    with mutated(AccessReader.is_wrong_guess, "is_found or not self.guesses", "True"):
+    with mutated(AccessReader.discard_guess, "is_found or not self.guesses", "True"):
         assert_noticed(minutes=0.05, workload="layouts", faults=(), by="was missed")
+
+
+@pytest.mark.mutant
+def test_a_validation_that_misses_the_scanned_table_is_noticed() -> None:
+    with mutated(ChangeSearch.step, "self.found = True", "pass"):
+        assert_noticed(minutes=0.1, workload="layouts", faults=(), by="are chosen")
 
 
 async def waiting_for_its_last_round(cluster: Cluster, rounds: list[int]) -> tuple[SceneClient, asyncio.Task[str]]:

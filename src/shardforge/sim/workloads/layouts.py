@@ -4,6 +4,9 @@ Both tables have `PRIMARY KEY (id)` and a shard key outside it, so only the glob
 may contain a duplicate id or an orphan. The *permanent* projects are moved but never deleted, so a statement that
 misses one has lost track of a moving row. Every node sees rows in tenants that they later leave, so its guesses of row
 keys are often wrong.
+
+Serializable transactions scan the tasks to keep at most one of them *chosen*, which fails if validation misses a write
+in any tenant. Erasures run meanwhile, and must lose no row.
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ TENANTS = ("1", "2", "3", "4", "NULL")
 TABLES = ("projects", "project_tasks")
 _SCHEMA = (
     "CREATE TABLE IF NOT EXISTS projects (id int PRIMARY KEY, tenant int, n int DEFAULT 0) WITH (shard_key = 'tenant')",
-    "CREATE TABLE IF NOT EXISTS project_tasks (id int PRIMARY KEY, tenant int, project int REFERENCES projects)"
-    " WITH (shard_key = 'tenant')",
+    "CREATE TABLE IF NOT EXISTS project_tasks"
+    " (id int PRIMARY KEY, tenant int, project int REFERENCES projects, chosen bool) WITH (shard_key = 'tenant')",
     "CREATE INDEX IF NOT EXISTS project_tasks_project ON project_tasks (project)",
     f"INSERT INTO projects SELECT g, g + 1 FROM generate_series(0, {PERMANENT - 1}) g ON CONFLICT DO NOTHING",
 )
@@ -34,6 +37,7 @@ _LOCKING = ("", "", "FOR UPDATE", "FOR KEY SHARE")
 _SEARCHES = {
     **{f"id {{}} is in {name} twice": f"SELECT id + 0 FROM {name} GROUP BY 1 HAVING count(*) > 1" for name in TABLES},
     "task {} has no project": "SELECT id FROM project_tasks WHERE project NOT IN (SELECT id + 0 FROM projects)",
+    "{} tasks are chosen": "SELECT count(*) FROM project_tasks WHERE chosen HAVING count(*) > 1",
     "a join missed the project of task {}": "SELECT t.id FROM project_tasks t LEFT JOIN projects p ON p.id = t.project"
     " WHERE t.tenant = 1 AND p.n IS NULL",
     "project {} is missing from the global index": "SELECT id FROM projects p"
@@ -58,9 +62,13 @@ class Layouts:
         if client.number == 0:
             change = f"ALTER TABLE {random.choice(TABLES)} {random.choices(_LAYOUTS, (3, 1, 1))[0]}"
             await client.attempt(lambda session: rows_of(session, change))
+            if random.random() < 0.2:
+                await client.attempt(lambda session: rows_of(session, f"VACUUM FULL {random.choice(TABLES)}"))
             await asyncio.sleep(random.uniform(0, 1))
         elif random.random() < 0.2:
             await client.attempt(self.judge)
+        elif random.random() < 0.25:
+            await client.attempt(partial(_choose, random))
         else:
             await client.attempt(partial(self._transaction, random))
 
@@ -100,6 +108,17 @@ class Layouts:
         for message, query in _SEARCHES.items():
             self.wrong += [message.format(*row) for row in await rows_of(session, query)]
         return self.wrong
+
+
+async def _choose(random: Random, session: Session) -> None:
+    """Choose a task if none is chosen, and otherwise undo the choice."""
+    await session.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+    tasks = await rows_of(session, "SELECT id, chosen FROM project_tasks ORDER BY id")
+    await asyncio.sleep(random.uniform(0, 6 * THINKING_SECONDS))
+    if tasks:
+        task, is_chosen = random.choice([row for row in tasks if row[1]] or tasks)
+        await session.execute(f"UPDATE project_tasks SET chosen = {not is_chosen} WHERE id = {task}")
+    await session.execute("COMMIT")
 
 
 async def _write(random: Random, session: Session) -> bool:
