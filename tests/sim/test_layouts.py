@@ -59,7 +59,7 @@ def test_a_build_that_trusts_a_miss_in_the_guessed_tenant_is_noticed() -> None:
 
 @pytest.mark.mutant
 def test_a_validation_that_misses_the_scanned_table_is_noticed() -> None:
-    with mutated(ChangeSearch.step, "self.found = True", "pass"):
+    with mutated(ChangeSearch._advance, "self.found = True", "pass"):
         assert_noticed(minutes=0.1, workload="layouts", faults=(), by="are chosen")
 
 

@@ -11,7 +11,7 @@ from shardforge import limits
 from shardforge.encoding.colocated_indexes import ColocatedIndex
 from shardforge.ids import Bounds
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Readable
+from shardforge.storage.engine import Readable, Walk
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.vacancy_search import VacancySearch
 
@@ -35,12 +35,19 @@ class ChangeSearch:
         low, self._high = mvcc.history_span(self._start, self._end)
         self._vacancies = VacancySearch(index, after)
         self._missed_from = self._start
-        self._walk = engine.walk(self._high, thorough=True)
-        self._walk.seek(low, self._high, False)
+        walk = engine.walk(self._high, thorough=True)
+        walk.seek(low, self._high, False)
+        self._walk: Walk | None = walk
 
     def step(self) -> bool:
         """Continue the search, and return whether it needs another step. Raises StorageError."""
-        walk, limit = self._walk, self.moves + MOVES_MAX
+        assert self._walk is not None, "it is open"
+        before = self.moves
+        has_more = self._advance(self._walk, before + MOVES_MAX)
+        self._walk.end_read(self.moves - before)
+        return has_more
+
+    def _advance(self, walk: Walk, limit: int) -> bool:
         while self.moves < limit:
             self.moves += 1
             engine_key: bytes | None = walk.key()
@@ -50,7 +57,7 @@ class ChangeSearch:
             key = mvcc.key_of(engine_key)
             bound = self._index.onward(key)
             if bound is not None:
-                if not self._skip(key, bound):
+                if not self._skip(walk, key, bound):
                     return False
             elif self._start <= key < self._end and self._after < mvcc.time_of(engine_key, b"") <= self._until:
                 self.found = True
@@ -60,19 +67,21 @@ class ChangeSearch:
                 walk.next()
         return True
 
-    def _skip(self, key: bytes, bound: bytes) -> bool:
+    def _skip(self, walk: Walk, key: bytes, bound: bytes) -> bool:
         """Seek from another index's key to `bound`, or past the vacancies there. Return False at the span's end."""
         vacancies = self._vacancies
         vacancies.misses += 1
-        bound = vacancies.skip(self._walk, self._gaps, bound, self._end, self._missed_from, MOVES_MAX)
+        bound = vacancies.skip(walk, self._gaps, bound, self._end, self._missed_from, MOVES_MAX)
         self.moves += vacancies.seeks
         if vacancies.seeks:
             self._missed_from = bound
         if bound >= self._end:
             return False
-        self._walk.seek(max(b"v" + bound, b"v" + key + mvcc.AFTER_OLDEST), self._high, False)
+        walk.seek(max(b"v" + bound, b"v" + key + mvcc.AFTER_OLDEST), self._high, False)
         return True
 
     def close(self) -> None:
-        """Release the iterator."""
-        self._walk.close()
+        """Release the iterator, which would otherwise pin its files for as long as a traceback refers to the search."""
+        if self._walk is not None:
+            self._walk.close()
+            self._walk = None

@@ -132,7 +132,7 @@ def test_a_serializable_scan_conflicts_with_its_own_table_only() -> None:
 @pytest.mark.parametrize(
     "mistake",
     [
-        (ChangeSearch.step, "self.found = True", "pass"),
+        (ChangeSearch._advance, "self.found = True", "pass"),
         (PendingCommit.touches, "if bound is None:\n                    break", "bound = bound or end"),
         (ColocatedIndex.onward, "numbers == self.numbers", "True"),
     ],
