@@ -35,8 +35,6 @@ NO_WORKER = "53400"
 """The SQLSTATE with which a node rejects a page while all its workers are busy. The client keeps retrying."""
 PROTECTION_SECONDS = limits.declare(__name__, "PROTECTION_SECONDS", 900.0, small=4.0)
 """How long old versions are retained for a backup that stops renewing its protected timestamp."""
-DELETIONS_SECONDS = 35 * 86400.0
-"""How long deleted keys are retained for the next backup."""
 NO_TIMESTAMP = Timestamp(0)
 PAGE_BYTES = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=300)
 """A page ends with the pair that reaches this size."""

@@ -33,7 +33,6 @@ from shardforge.backup import decisions, holds
 from shardforge.backup.archive import Archive, Backup, File, Survey, id_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter
 from shardforge.backup.cluster import (
-    DELETIONS_SECONDS,
     PROTECTION_SECONDS,
     Cluster,
     Held,
@@ -53,6 +52,7 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.heap import reuse_large_blocks
 from shardforge.scheduler.waiting import spawn
 from shardforge.txn.feeds.history import Wanted
+from shardforge.txn.feeds.protected_timestamps import DELETIONS_SECONDS
 
 FULL_SECONDS: Final = limits.declare(__name__, "FULL_SECONDS", 7 * 86400, small=5)
 """Age of a chain at which the next backup is a full one, so that older backups can be pruned."""

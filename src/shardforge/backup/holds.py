@@ -20,7 +20,6 @@ from contextlib import contextmanager, suppress
 from shardforge import unpatched
 from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of, joined
 from shardforge.backup.cluster import (
-    DELETIONS_SECONDS,
     PROTECTION_SECONDS,
     Cluster,
     Held,
@@ -32,6 +31,7 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import spawn
 from shardforge.txn.feeds.history import Wanted
+from shardforge.txn.feeds.protected_timestamps import DELETIONS_SECONDS
 
 
 async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:

@@ -22,12 +22,13 @@ from typing import Final
 import msgspec
 
 from shardforge.backup.archive import Archive, Backup
-from shardforge.backup.cluster import DELETIONS_SECONDS, Held
+from shardforge.backup.cluster import Held
 from shardforge.backup.keys import ORIGINAL, MissingKey
 from shardforge.backup.layout import CLAIMS, claim_name, last_claim_in
 from shardforge.backup.lineage import Lineage
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
+from shardforge.txn.feeds.protected_timestamps import DELETIONS_SECONDS
 
 _REMEMBERED_US: Final = int(DELETIONS_SECONDS * 1e6) // 4
 """The period for which a cluster is sure to remember its newest backup, as a difference of timestamps.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -245,14 +245,19 @@ async def test_only_an_owner_gets_an_erasure_and_its_time(cluster: Cluster) -> N
 
 
 @given_by(run_scene, nodes=1)
-async def test_the_stated_time_allows_for_the_keys_that_backups_need(cluster: Cluster) -> None:
+async def test_the_stated_times_allow_for_what_backups_retain(cluster: Cluster) -> None:
     session, protected = cluster.direct(1), cluster[1].store.protected_timestamps
-    await protected.keep("backup", await protected.begin("backup", 10), 35 * 86400, versions=False)
-    await run_each(session, "VACUUM FULL")
-    notice = session.notices[-1][1]
-    keys, values = (re.search(r"([-\d]{10} [:\d]{8}) UTC", text)[1] for text in (notice.message, notice.detail))
-    assert (datetime.fromisoformat(keys) - datetime.fromisoformat(values)).days == 34
-    assert "a full backup" in notice.detail
+
+    async def stated() -> list[datetime]:
+        await run_each(session, "VACUUM FULL")
+        notice = session.notices[-1][1]
+        return [datetime.fromisoformat(one) for one in re.findall(r"([-\d :]{19}) UTC", notice.message + notice.detail)]
+
+    [usual] = await stated()
+    since = await protected.begin("backup", 3 * 86400)
+    assert [round((one - usual) / timedelta(days=1)) for one in await stated()] == [38, 3], "keys, and other values"
+    await protected.keep("backup", since, 35 * 86400, versions=False)
+    assert [round((one - usual) / timedelta(days=1)) for one in await stated()] == [35, 0]
 
 
 def test_vacuum_full_only_warns_during_an_upgrade() -> None:

@@ -30,7 +30,7 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Coordinator, Transaction
-from shardforge.txn.feeds.protected_timestamps import read_protected
+from shardforge.txn.feeds.protected_timestamps import DELETIONS_SECONDS, SLOT_PREFIX, Rows, read_protected
 from shardforge.versions import ClusterVersion
 
 SINCE: Final = ClusterVersion.V0_7
@@ -46,7 +46,7 @@ SLACK_SECONDS: Final = 120
 BYTES_PER_SECOND: Final = 500_000
 """The stored bytes that an erasure is assumed to scan and rewrite per second."""
 _DELAYS: Final = (
-    "Open transactions, running backups, replication slots and nodes that are down delay it."
+    "Open transactions, long backups, replication slots and nodes that are down delay it."
     " `shardforge cluster events` shows when it has finished."
 )
 _EVERYTHING: Final = [(KEY_SPACE_START, KEY_SPACE_END)]
@@ -148,10 +148,22 @@ async def request(ddl: Ddl, tables: Sequence[Table], retention_seconds: int, *, 
     requests = with_request(requests, Request(0, now, now, scope, size, awaits_drops), is_last_recent=is_last_recent)
     transaction.put(REQUESTS_KEY, msgspec.msgpack.encode(requests))
     work_seconds = SLACK_SECONDS + sum(one.size_bytes for one in requests.unfinished) / BYTES_PER_SECOND
-    values_us = coordinator.oracle.expiry_us(now, retention_seconds + work_seconds)
-    expiries = [one.expires_us for one in (await read_protected(transaction)).values() if not one.versions]
-    keys_us = max([values_us, *(expiry + int(work_seconds * 1e6) for expiry in expiries)])
-    return Deadline(requests.last_number, values_us, keys_us)
+    retained_us = coordinator.oracle.expiry_us(now, retention_seconds)
+    values_us, keys_us = _released(retained_us, await read_protected(transaction))
+    work_us = int(work_seconds * 1e6)
+    return Deadline(requests.last_number, values_us + work_us, keys_us + work_us)
+
+
+def _released(retained_us: int, protected: Rows) -> tuple[int, int]:
+    """Return the times by which old versions and deleted keys are released, even if no further backup is started."""
+    values_us = keys_us = retained_us
+    for name, one in protected.items():
+        if not one.versions:
+            keys_us = max(keys_us, one.expires_us)
+        elif not name.startswith(SLOT_PREFIX):  # when its backup finishes, it becomes a protection of deletions
+            values_us = max(values_us, one.expires_us)
+            keys_us = max(keys_us, one.expires_us + int(DELETIONS_SECONDS * 1e6))
+    return values_us, keys_us
 
 
 async def has_drops(coordinator: Coordinator, transaction: Transaction, until: Timestamp) -> bool:

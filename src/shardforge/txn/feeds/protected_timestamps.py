@@ -33,6 +33,8 @@ from shardforge.txn.internal import transact
 
 TICK_SECONDS: Final = limits.declare(__name__, "TICK_SECONDS", 5.0, small=1.0)
 """How often the controller checks for rows that have expired or were removed."""
+DELETIONS_SECONDS: Final = 35 * 86400.0
+"""How long deleted keys are retained for the next backup."""
 SLOT_PREFIX: Final = "slot "
 """The name prefix of the rows of replication slots. These do not expire, and are removed with their slots."""
 _PROTECTED_END: Final = prefix_end(PROTECTED_START)
