@@ -31,9 +31,9 @@ def sweeps(monkeypatch) -> list[int]:
     """The shard of each sweep."""
     swept, begin = [], Sweep.__init__
 
-    def noted(sweep, replica, *rest):
-        swept.append(replica.id)
-        begin(sweep, replica, *rest)
+    def noted(sweep, leader, *rest):
+        swept.append(leader.replica.id)
+        begin(sweep, leader, *rest)
 
     monkeypatch.setattr(Sweep, "__init__", noted)
     monkeypatch.setattr(garbage, "TICK_SECONDS", 0.5)

@@ -45,8 +45,8 @@ def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
 def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     touches = PendingCommit.touches
 
-    def touched(self: PendingCommit, start: bytes, end: bytes) -> bool:
-        return not self.places and touches(self, start, end)
+    def touched(self: PendingCommit, *where) -> bool:
+        return not self.places and touches(self, *where)
 
     monkeypatch.setattr(PendingCommit, "touches", touched)
     assert_noticed(minutes=0.04, workload="loads", faults=("slow-disk",), by="rows were there")
