@@ -24,7 +24,7 @@ PYTEST  := $(TESTED)/bin/python -m pytest -q $(WORKERS)
 quick    = PATH="$(abspath $(1)/bin)" $(1)/bin/python -m pytest -q --numprocesses=$(CORES) --suite=quick
 START   := $(if $(filter plain,$(BUILD)),$(BIN)/shardforge,$(BIN)/python -m scripts.quick_start)
 COSTS   := build/test-costs.json
-# `make test-ci` runs the mutants of code that differs from this commit.
+# `make test-ci` runs the expensive tests and the mutants of code that differs from this commit.
 SINCE   ?= $(shell git merge-base HEAD '@{upstream}' 2> /dev/null || echo HEAD)
 T       ?= tests/unit tests/property tests/golden
 # Without cached bytecode for the source and the test libraries, each test process would take two seconds longer.
@@ -77,9 +77,9 @@ wheel: $(PLAIN)/.runs  ## build a wheel in dist/: compiled for this platform and
 test: lint layers  ## run the quick suite on the source; takes a few minutes, and needs only Python
 	$(call quick,$(PLAIN))
 
-test-ci: ## run the remaining pre-merge checks: types, the compiled build, expensive tests and real processes
-	$(MAKE) queues CHOSEN='not slow' ON_SOURCE='interpreted or both_builds' SUITE=--suite=rest \
-	  MUTANTS='--mutants-since=$(SINCE)'
+test-ci: ## run the remaining pre-merge checks: types, the compiled build, and the expensive tests of changed code
+	$(MAKE) queues CHOSEN='not slow' ON_SOURCE='interpreted or both_builds' \
+	  SOURCE_SUITE='--suite=rest --since=$(SINCE)' COMPILED_SUITE='--suite=changed --since=$(SINCE)'
 
 test-all: lint layers  ## run every test, including slow ones, all mutants and more seeds; most run on both builds
 	$(MAKE) queues CHOSEN='(slow or not slow)' ON_SOURCE='interpreted or not simulation' SIM_SEEDS=40
@@ -98,11 +98,11 @@ queues: $(READY)
 	$(MAKE) compiled-queue
 
 source-queue: $(READY)
-	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(SUITE) $(MUTANTS) -m "$(CHOSEN) and ($(ON_SOURCE))" \
+	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(SOURCE_SUITE) -m "$(CHOSEN) and ($(ON_SOURCE))" \
 	  tests/sim tests/property tests/golden tests/unit
 
 compiled-queue: $(READY) $(FAST)/.ready
-	$(FAST)/bin/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(MUTANTS) -m "$(CHOSEN) and not interpreted" \
+	$(FAST)/bin/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(COMPILED_SUITE) -m "$(CHOSEN) and not interpreted" \
 	  tests/sim tests/e2e tests/unit tests/golden tests/property
 
 costs: $(READY)  ## time each test, and list those that are too slow for `make test`

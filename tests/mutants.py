@@ -1,8 +1,8 @@
 """A plugin of pytest that runs a mutant only when something that it depends on has changed.
 
 A mutant is a test that breaks the product on purpose, and expects the simulator to notice. It tests the tests, so it
-seldom has news. With `--mutants-since COMMIT`, every mutant still applies its patch, which fails if the code has moved
-on. It goes on to its simulation only if one of these differs from that commit: the simulator, the test's file, or a
+seldom has news. With `--since COMMIT`, every mutant still applies its patch, which fails if the code has moved on.
+It goes on to its simulation only if one of these differs from that commit: the simulator, the test's file, or a
 module that this file imports.
 """
 
@@ -45,16 +45,20 @@ def files_used_by(module: ModuleType) -> set[str]:
     return {f"{'src/' * path.startswith('shardforge')}{path}.py" for path in paths}
 
 
+@cache
+def is_affected(module: ModuleType, changed: frozenset[str] | None) -> bool:
+    """Whether a test file, or a module that it imports, may have changed."""
+    return changed is None or not changed.isdisjoint(files_used_by(module))
+
+
 def is_due(module: ModuleType, changed: frozenset[str] | None) -> bool:
     """Whether the mutants of a test file have to run."""
-    if changed is None:
-        return True
-    return any(file.startswith(SIMULATOR) for file in changed) or not changed.isdisjoint(files_used_by(module))
+    return is_affected(module, changed) or any(file.startswith(SIMULATOR) for file in changed)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Function) -> Iterator[None]:
-    since = item.config.option.mutants_since
+    since = item.config.option.since
     if not since or not item.get_closest_marker("mutant") or is_due(item.module, changed_files(since)):
         return (yield)
     try:
@@ -72,4 +76,4 @@ def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] 
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--mutants-since", metavar="COMMIT", help="run only the mutants whose code differs from COMMIT")
+    parser.addoption("--since", metavar="COMMIT", help="mutants and --suite=changed need a difference from COMMIT")

@@ -1,7 +1,8 @@
-"""A plugin of pytest that chooses the tests of `make test`. `make test-ci` runs the others that are not `slow`.
+"""A plugin of pytest that chooses the tests of `make test` and `make test-ci`.
 
 A test belongs to the quick suite unless there is a reason against it, so a new one runs by default. The costly tests
 are listed in `costly.txt`, which `make costs` writes. The mark `quick` keeps a test in the suite whatever it costs.
+`--suite=changed` adds the other tests of each file that differs from `--since`, or imports a module that does.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from statistics import mean
 
 import pytest
 
+from tests.mutants import changed_files, is_affected
 from tests.paths import ROOT
 from tests.programs import needed_by
 
@@ -67,8 +69,8 @@ def summary(left_out: Counter[str]) -> list[str]:
     """The last lines of `make test`."""
     in_ci = ", ".join(f"{count} {reason}" for reason, count in left_out.most_common() if reason != "slow")
     return [
-        f"`make test-ci` runs the type checker, the compiled build, and these tests: {in_ci}.",
-        f"`make test-all` also runs {left_out['slow']} slow tests.",
+        f"`make test-ci` checks the types and the compiled build, and runs these if their code has changed: {in_ci}.",
+        f"`make test-all` runs them all, and {left_out['slow']} slow tests.",
     ]
 
 
@@ -80,12 +82,18 @@ class Choice:
         self._left_out: Counter[str] = Counter()
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        wants_quick = self._config.option.suite == "quick"
         reasons = {item: reason_against(item) for item in items}
         self._left_out = Counter(filter(None, reasons.values()))
-        self._config.hook.pytest_deselected(items=[item for item in items if bool(reasons[item]) == wants_quick])
-        items[:] = [item for item in items if bool(reasons[item]) != wants_quick]
+        chosen = {item for item in items if self._is_chosen(item, is_quick=not reasons[item])}
+        self._config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+        items[:] = [item for item in items if item in chosen]
         getattr(self._config, "workeroutput", {})["left_out"] = dict(self._left_out)
+
+    def _is_chosen(self, item: pytest.Function, *, is_quick: bool) -> bool:
+        option = self._config.option
+        if option.suite == "changed":
+            return is_quick or is_affected(item.module, changed_files(option.since or "HEAD"))
+        return is_quick == (option.suite == "quick")
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node) -> None:
@@ -144,7 +152,8 @@ def listing(cases: dict[str, list[float]], older: set[str]) -> str:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--suite", choices=("quick", "rest"), help="only the tests of `make test`, or only the others")
+    suites = "the tests of `make test`, the others, or the former and those of changed code"
+    parser.addoption("--suite", choices=("quick", "rest", "changed"), help=suites)
     parser.addoption("--record-costly", action="store_true", help="write tests/costly.txt from this run")
 
 

@@ -72,7 +72,7 @@ def run_sample(folder, *options, programs=""):
 def test_the_quick_suite_runs_a_new_test_and_says_what_it_has_left_out(tmp_path):
     said = run_sample(tmp_path, "--suite=quick")
     assert "1 passed, 2 deselected" in said
-    assert "these tests: 1 with other programs.\n`make test-all` also runs 1 slow tests.\n" in said
+    assert "has changed: 1 with other programs.\n`make test-all` runs them all, and 1 slow tests.\n" in said
 
 
 @pytest.mark.parametrize(("programs", "outcome"), [("", "1 skipped"), ("required", "1 error")])
@@ -80,6 +80,13 @@ def test_a_missing_program_skips_a_test_but_fails_it_in_ci(tmp_path, programs, o
     said = run_sample(tmp_path, "--suite=rest", "-m", "not slow", programs=programs).splitlines()[-1]
     assert outcome in said
     assert "2 deselected" in said
+
+
+@pytest.mark.parametrize(("since", "outcome"), [("HEAD", "1 passed, 2 deselected"), ("unknown", "2 passed, 1 skipped")])
+def test_an_expensive_test_runs_in_ci_only_if_its_code_may_have_changed(tmp_path, since, outcome):
+    if mutants.changed_files("HEAD") is None:
+        pytest.skip("not a git checkout")
+    assert outcome in run_sample(tmp_path, "-p", "tests.mutants", "--suite=changed", f"--since={since}")
 
 
 def test_the_list_of_costly_tests_goes_by_the_average_case_and_spares_recent_ones():
