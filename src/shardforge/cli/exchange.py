@@ -44,32 +44,40 @@ class QueryRunner:
         """
         if b"\0" in sql:  # libpq would truncate the query at the NUL byte
             return self.fail("a statement cannot contain a NUL byte")
-        self._pgconn.send_query(sql)
-        succeeded, copied_out = True, False
+        is_cancelled = False
         while True:
-            try:
-                while self._pgconn.is_busy():
-                    self._receive()
-                if (result := self._pgconn.get_result()) is None:
-                    break
-                if result.status == ExecStatus.COPY_IN:
-                    self._copy_in(is_binary=bool(result.binary_tuples), is_cancelled=not succeeded)
-                elif result.status == ExecStatus.COPY_OUT:
-                    self._copy_out()
-                elif result.status == ExecStatus.COPY_BOTH:
-                    raise psycopg.NotSupportedError("the shell cannot stream replication")
-                elif result.status == ExecStatus.FATAL_ERROR:
-                    succeeded = False
-                    self.warn(result.error_message)
-                elif not copied_out and not is_quiet:  # the command tag would mix with the COPY data
-                    self._print_result(result)
-                copied_out = result.status == ExecStatus.COPY_OUT
+            try:  # Ctrl-C may arrive before `send_query` returns, and the statement must not be left running
+                if not is_cancelled:
+                    self._pgconn.send_query(sql)
+                succeeded = self._print_results(is_quiet=is_quiet, is_cancelled=is_cancelled)
+                break
             except KeyboardInterrupt:
-                succeeded = False
+                is_cancelled = True
                 self._connection.cancel_safe()
                 print("Cancel request sent", file=sys.stderr)
         self._print_notifications()
         return succeeded
+
+    def _print_results(self, *, is_quiet: bool, is_cancelled: bool) -> bool:
+        """Handle the query's remaining results, and return whether it succeeded."""
+        succeeded, copied_out = not is_cancelled, False
+        while True:
+            while self._pgconn.is_busy():
+                self._receive()
+            if (result := self._pgconn.get_result()) is None:
+                return succeeded
+            if result.status == ExecStatus.COPY_IN:
+                self._copy_in(is_binary=bool(result.binary_tuples), is_cancelled=not succeeded)
+            elif result.status == ExecStatus.COPY_OUT:
+                self._copy_out()
+            elif result.status == ExecStatus.COPY_BOTH:
+                raise psycopg.NotSupportedError("the shell cannot stream replication")
+            elif result.status == ExecStatus.FATAL_ERROR:
+                succeeded = False
+                self.warn(result.error_message)
+            elif not copied_out and not is_quiet:  # the command tag would mix with the COPY data
+                self._print_result(result)
+            copied_out = result.status == ExecStatus.COPY_OUT
 
     def _receive(self) -> None:
         sys.stdout.buffer.flush()

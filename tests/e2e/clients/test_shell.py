@@ -7,9 +7,12 @@ import signal
 import subprocess
 import sys
 import termios
+from contextlib import closing, suppress
 
 import pytest
 
+from shardforge.cli.exchange import QueryRunner
+from shardforge.cli.script import Script
 from shardforge.cli.shell import DESCRIBING
 from tests.e2e.commands import command
 from tests.e2e.forks import Fork
@@ -144,6 +147,23 @@ def test_ctrl_c_cancels_the_statement_and_ends_the_script(server, tmp_path):
         fork.send_signal(signal.SIGINT)
         assert (fork.wait(60), os.read(fork.stdout.fileno(), 100)) == (3, b"")
     assert "ERROR:  canceling statement due to user request" in (tmp_path / "errors").read_text()
+
+
+def test_ctrl_c_just_after_a_statement_is_sent_cancels_it(server, capfd):
+    class Interrupted:
+        def __getattr__(self, name):
+            return getattr(connection.pgconn, name)
+
+        def send_query(self, sql):
+            connection.pgconn.send_query(sql)
+            until(lambda: is_sleeping(server))
+            raise KeyboardInterrupt
+
+    with closing(server.connect()) as connection, suppress(KeyboardInterrupt):
+        runner = QueryRunner(connection, Script(()))
+        runner._pgconn = Interrupted()
+        assert not runner.run(b"SELECT pg_sleep(100)")
+    assert "canceling statement" in capfd.readouterr().err
 
 
 def test_the_prompt_continues_after_errors_and_ctrl_c(server, tmp_path):
