@@ -91,11 +91,11 @@ test-lowest: $(PLAIN)/.runs  ## run the quick suite with the lowest library vers
 	$(UV) --python $(LOWEST) --resolution lowest-direct --upgrade -r pyproject.toml
 	$(call quick,$(LOWEST))
 
-# The compiled build's tests must wait for the compiler, so the other tests run while it compiles.
+# The compiled queue comes first, because its real processes and long simulations fail most often.
 queues: $(READY)
 	mkdir -p build && rm -f $(COSTS)
-	$(MAKE) --jobs=2 $(FAST)/.ready source-queue types
-	$(MAKE) compiled-queue
+	$(MAKE) --jobs=2 $(FAST)/.ready types
+	$(MAKE) --keep-going compiled-queue source-queue
 
 source-queue: $(READY)
 	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(SOURCE_SUITE) -m "$(CHOSEN) and ($(ON_SOURCE))" \
