@@ -50,13 +50,12 @@ class QueryRunner:
                 if not is_cancelled:
                     self._pgconn.send_query(sql)
                 succeeded = self._print_results(is_quiet=is_quiet, is_cancelled=is_cancelled)
-                break
+                self._print_notifications()
+                return succeeded
             except KeyboardInterrupt:
                 is_cancelled = True
                 self._connection.cancel_safe()
                 print("Cancel request sent", file=sys.stderr)
-        self._print_notifications()
-        return succeeded
 
     def _print_results(self, *, is_quiet: bool, is_cancelled: bool) -> bool:
         """Handle the query's remaining results, and return whether it succeeded."""
