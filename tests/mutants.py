@@ -8,6 +8,7 @@ module that this file imports.
 
 from __future__ import annotations
 
+import ast
 import inspect
 import subprocess
 from collections.abc import Iterator
@@ -40,15 +41,20 @@ def changed_files(commit: str) -> frozenset[str] | None:
 
 def files_used_by(module: ModuleType) -> set[str]:
     """The module's own file, and those from which it has imported anything."""
-    used = {module, *filter(None, map(inspect.getmodule, vars(module).values()))}
-    paths = [one.__name__.replace(".", "/") for one in used]
-    return {f"{'src/' * path.startswith('shardforge')}{path}.py" for path in paths}
+    names = {module.__name__}
+    for node in ast.walk(ast.parse(inspect.getsource(module))):  # inspecting the imported objects would load lazy ones
+        if isinstance(node, ast.Import):
+            names |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            names |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
+    paths = [f"{'src/' * name.startswith('shardforge')}{name.replace('.', '/')}" for name in names]
+    return {path + ending for path in paths for ending in (".py", "/__init__.py")}
 
 
 @cache
 def is_affected(module: ModuleType, changed: frozenset[str] | None) -> bool:
     """Whether a test file, or a module that it imports, may have changed."""
-    return changed is None or not changed.isdisjoint(files_used_by(module))
+    return changed is None or (bool(changed) and not changed.isdisjoint(files_used_by(module)))
 
 
 def is_due(module: ModuleType, changed: frozenset[str] | None) -> bool:

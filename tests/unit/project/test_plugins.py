@@ -82,10 +82,9 @@ def test_a_missing_program_skips_a_test_but_fails_it_in_ci(tmp_path, programs, o
     assert "2 deselected" in said
 
 
+@pytest.mark.needs("git")
 @pytest.mark.parametrize(("since", "outcome"), [("HEAD", "1 passed, 2 deselected"), ("unknown", "2 passed, 1 skipped")])
 def test_an_expensive_test_runs_in_ci_only_if_its_code_may_have_changed(tmp_path, since, outcome):
-    if mutants.changed_files("HEAD") is None:
-        pytest.skip("not a git checkout")
     assert outcome in run_sample(tmp_path, "-p", "tests.mutants", "--suite=changed", f"--since={since}")
 
 
