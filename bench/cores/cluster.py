@@ -17,7 +17,7 @@ import rocksdict
 from bench.cores.clients import Client, Script, text_of
 from bench.cores.loop import Core, Timing, World
 from bench.scale.shapes import Shape
-from shardforge.cluster.processes import RESERVING_PROCESSES
+from shardforge.cluster.reserving import LARGE_MACHINE
 from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Environment, Node
@@ -85,7 +85,7 @@ class Cluster:
 
     def _is_spared(self, node: Node) -> bool:
         """Whether a node gets no clients, because it is the first process of a large machine."""
-        return node.machine is None and self._processes >= RESERVING_PROCESSES
+        return node.machine is None and self._processes >= LARGE_MACHINE
 
     def _count_batches(self) -> None:
         make, counts = rocksdict.WriteBatch, self.world.counts

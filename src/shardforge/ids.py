@@ -30,6 +30,9 @@ META_SHARD = ShardId(0)
 INFINITY = Timestamp(2**63 - 1)
 """A read timestamp that sees the newest committed version."""
 
+STAND_IN: Final = 0
+"""The number on its machine of a process that runs in the place of a reserved first process. Others count from 1."""
+
 SESSIONS_PER_NODE = 1 << 16
 SESSION_NODES = 1 << 14
 """A session's process id has 31 bits: a counter, its node, and a flag for stale reads."""

@@ -32,10 +32,16 @@ CHOICE: Final = os.environ.get(VARIABLE, "")
 _shrunk: Final[dict[str, float]] = {}
 
 
-def declare[Number: (int, float)](module: str, name: str, usual: Number, *, small: Number) -> Number:
-    """Declare a limit, and return the value that it has in this process."""
+def declare[Number: (int, float)](
+    module: str, name: str, usual: Number, *, small: Number, by_name_only: bool = False
+) -> Number:
+    """Declare a limit, and return the value that it has in this process.
+
+    `by_name_only` is for a limit that changes which nodes a cluster has, and so would invalidate the setup of unrelated
+    tests. Only its full name shrinks it.
+    """
     full_name = f"{module.removeprefix('shardforge.')}.{name}"
-    if not CHOICE or not is_small(full_name, CHOICE):
+    if not CHOICE or not is_small(full_name, CHOICE) or (by_name_only and full_name not in CHOICE.split(",")):
         return usual
     _shrunk[full_name] = small
     return small

@@ -18,7 +18,7 @@ from struct import Struct
 
 from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
 from shardforge.cli.serve import Launch, serve
-from shardforge.cluster.processes import RESERVING_PROCESSES
+from shardforge.cluster.reserving import LARGE_MACHINE
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -147,7 +147,7 @@ class Child:
         """Whether the machine has enough processes to keep clients off this one, on which all others wait for
         snapshots.
         """
-        return self._node.config.cluster.processes_used >= RESERVING_PROCESSES
+        return self._node.config.cluster.processes_used >= LARGE_MACHINE
 
     def _add_link(self, link: socket.socket) -> None:
         listener = self._listener

@@ -7,6 +7,7 @@ decisions.
     claims               which process owns a node id when a data directory may have been copied
     links, exclusion     which network links are cut, and which nodes keep serving
     health               which replicas are corrupt, stopped or lagging
+    reserving            which processes get no clients and no data, and which machines run one more instead
     placement            where the replicas of one shard belong
     rebalance, leaders   which replica moves and leader transfers balance the nodes
     manual_moves         the moves that an operator requests

@@ -5,7 +5,7 @@ wins:
 
 1. A leader that is about to lose its vote transfers to a responsive voter that stays.
 2. If the cluster has only one data shard, the controller leads it.
-3. A *reserved* process, which a large machine keeps free for the controller's work, leads no data shard that another
+3. A *reserved* process, which is kept free for the controller's work, leads no data shard that another
    voter can lead.
 4. A shard's *user*, the node that sends most of its requests, becomes the leader if it is less busy than the current
    one, unless the shard would make it so busy that the next rule takes the shard away again.

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, QueryError, StorageError
-from shardforge.ids import NodeId
+from shardforge.ids import STAND_IN, NodeId
 from shardforge.versions import OLDEST, ClusterVersion, knows
 
 ACTIVE = "active"
@@ -44,7 +44,7 @@ class Member(msgspec.Struct, frozen=True):
     machine: NodeId | None = None
     """For a further process, the first process of its machine (`processes.py`)."""
     process: int = 1
-    """The number of the process on its machine."""
+    """The number of the process on its machine, or `STAND_IN`."""
     left_of: int = 0
     """The peak number of machines in the cluster, as of this node's removal."""
     name: str = ""
@@ -54,6 +54,11 @@ class Member(msgspec.Struct, frozen=True):
     def first(self) -> NodeId:
         """The first process of its machine, which may be this node."""
         return self.machine or self.id
+
+    @property
+    def is_stand_in(self) -> bool:
+        """Whether it runs in the place of its machine's first process (`reserving.py`)."""
+        return self.process == STAND_IN
 
     @property
     def may_vote(self) -> bool:

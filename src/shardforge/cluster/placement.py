@@ -22,7 +22,6 @@ nested.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import copy
 from typing import NamedTuple
@@ -30,7 +29,7 @@ from typing import NamedTuple
 from shardforge.cluster.goal import Goal, nodes_of, voters_of
 from shardforge.cluster.liveness import LivenessSnapshot
 from shardforge.cluster.members import ACTIVE, Member, machine_count, machines_ever, odd, present
-from shardforge.cluster.processes import RESERVING_PROCESSES
+from shardforge.cluster.reserving import reservations_of
 from shardforge.cluster.usage import ProcessUse
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
@@ -107,6 +106,7 @@ class View:
         use: Mapping[NodeId, ProcessUse] | None = None,
         excluded: Collection[NodeId] = frozenset(),
         roomless: Collection[NodeId] = frozenset(),
+        meta_voters: Collection[int] = (),
     ) -> None:
         """Classify the members for placement.
 
@@ -117,6 +117,8 @@ class View:
         their leaderships on their own.
 
         `roomless` lists the nodes that cannot open more files. They receive no new replicas, but keep leading.
+
+        `meta_voters` is passed on to `reservations_of`.
         """
         members = list(members)
         known = present(members)
@@ -141,12 +143,8 @@ class View:
         self.roomless = frozenset(roomless)
         self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
-        sizes = Counter(map(self.machine_of, self.able))
-        self.reserved = frozenset(node for node in self._first_processes if sizes[node] >= RESERVING_PROCESSES)
-        """The first processes of large machines. Any of them may become the controller, so none holds data shards.
-
-        The set depends only on the membership, so no shard moves because the controller changes or a process restarts.
-        """
+        self.reserved = self.able.intersection(reservations_of(members, meta_voters).reserved)
+        """The first processes that hold no data shards (`reserving.py`)."""
         self.carriers = self.ready - self.reserved or self.ready
         """The nodes over which data shards are spread."""
         self.observers = frozenset(member.id for member in active if member.observer)

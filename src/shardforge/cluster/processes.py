@@ -15,12 +15,6 @@ from shardforge.config import MIB, Config, join_address, split_address
 from shardforge.config.memory import apportioned
 from shardforge.config.values import is_wildcard
 
-RESERVING_PROCESSES = 6
-"""A machine with at least this many processes reserves its first one for the controller's work.
-
-All processes wait for the timestamps that the first one allocates or fetches. A smaller machine cannot spare a core for
-that.
-"""
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
 STABLE_SECONDS = 60.0

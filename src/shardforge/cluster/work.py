@@ -5,7 +5,7 @@ shard's weight also includes a fraction of all the others, because its leader al
 
 Small shards are placed by load alone, and so are heavily loaded shards while any process is busy. The rest are placed
 by size (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves. Neither moves a shard to a
-*reserved* process (`View.reserved`), which a large machine keeps free for the controller's work. Such a process holds
+*reserved* process (`View.reserved`), which is kept free for the controller's work. Such a process holds
 data only if the cluster has a single data shard. The processes over which data is spread are called *carriers*.
 
 PURE.

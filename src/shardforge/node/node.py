@@ -17,6 +17,7 @@ from shardforge import __version__
 from shardforge.adapters.abc_caches import isolate_abc_caches
 from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.cluster.names import label
+from shardforge.cluster.reserving import Reservations
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError
@@ -236,6 +237,11 @@ class Node:
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
         return None if self.parts is None else self.lifecycle.controller
+
+    @property
+    def reservations(self) -> Reservations | None:
+        """The reserved processes and the stand-ins, once a controller has reported them."""
+        return None if self.parts is None else self.peering.book.reservations
 
     def metrics(self) -> MetricValues:
         """Metrics for monitoring. To be called on the event loop."""

@@ -10,13 +10,15 @@ never guessed at.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import count
 
 import msgspec
 
 from shardforge.cluster.events import Event, Offer
 from shardforge.cluster.health import ReplicaState
-from shardforge.cluster.members import Member
+from shardforge.cluster.members import Member, machines_ever, present
+from shardforge.cluster.reserving import Reservations
 from shardforge.cluster.upgrade import Stance
 from shardforge.cluster.usage import ProcessUse, ShardUse
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -149,6 +151,23 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     It takes effect once all members have pinned their directories, so that older releases refuse to open them.
     """
     names: dict[NodeId, str] = {}
+    reservations: Reservations | None = None
+    """None if the book was read from disk, or if the controller runs release 0.6."""
+
+    @classmethod
+    def listing(cls, members: Sequence[Member], controller: NodeId, age: Age) -> AddressBook:
+        """Build a book from the members' rows."""
+        listed, (term, version) = present(members), age
+        return cls(
+            version,
+            controller,
+            [(member.id, member.address) for member in listed],
+            [member.id for member in listed if member.observer],
+            term,
+            {member.id: member.machine for member in listed if member.machine},
+            machines_ever(members),
+            names={member.id: member.name for member in listed if member.name},
+        )
 
     @property
     def members(self) -> list[Member]:

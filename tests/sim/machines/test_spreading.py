@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shardforge.cluster import forecast, usage, work
-from shardforge.cluster.placement import View
+from shardforge.cluster.reserving import reservations_of
 from shardforge.node.controller import splits
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.replica.turns import Turns
@@ -122,7 +122,7 @@ def test_a_shard_stays_whole_while_its_leader_can_gather_more_commits() -> None:
     [
         (RequestRate.count_commit, "add_commit(keys, locked)", "add_requests(keys)", joint_writes, "crosses"),
         (forecast.Forecast.pays, "self.gain >= GAIN_MIN", "bool(self.at)", joint_writes, "crosses"),
-        (View.__init__, ">= RESERVING_PROCESSES", "> RESERVING_PROCESSES", separate_writes, "keeps data"),
+        (reservations_of, ">= LARGE_MACHINE", "> LARGE_MACHINE", separate_writes, "keeps data"),
     ],
 )
 def test_a_build_that_spreads_badly_is_noticed(function: Any, old: str, new: str, scene: Any, noticed: str) -> None:

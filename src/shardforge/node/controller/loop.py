@@ -31,7 +31,6 @@ from shardforge.cluster.members import (
     decommissioned,
     drained,
     further,
-    machines_ever,
     present,
     previous_at_address,
     superseded,
@@ -40,6 +39,7 @@ from shardforge.cluster.members import (
 from shardforge.cluster.names import label, named
 from shardforge.cluster.placement import View
 from shardforge.cluster.plan import MoveTracker, Settings, plan_of
+from shardforge.cluster.reserving import reservations_of
 from shardforge.cluster.usage import Usage
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
@@ -225,14 +225,9 @@ class ClusterController:
         await self._publish()
 
     async def _publish(self) -> None:
-        nodes = [(member.id, member.address) for member in present(self.members)]
-        observers = [member.id for member in present(self.members) if member.observer]
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
-        machines = {member.id: member.machine for member in present(self.members) if member.machine}
-        peak_machines = machines_ever(self.members)
-        names = {member.id: member.name for member in present(self.members) if member.name}
-        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, peak_machines, names=names)
-        raiser = self._raiser
+        book, raiser = AddressBook.listing(self.members, self._host.node, (self._term, version)), self._raiser
+        book = replace(book, reservations=reservations_of(self.members, self._meta_voters()))
         self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
         self._poll_all()  # immediately: leaders need a new node's address to respond to it
         await self._peering.keep()
@@ -303,7 +298,12 @@ class ClusterController:
         """The current state of the nodes, for placement."""
         excluded, use = self._peering.link_watch.set_aside, self.usage.processes
         sight = self._troubles.for_placement(self.sight(), self.liveness.down_after)
-        return View(self.members, sight, self._factor, self._full_nodes(), use, excluded, self.roomless())
+        full, roomless = self._full_nodes(), self.roomless()
+        return View(self.members, sight, self._factor, full, use, excluded, roomless, self._meta_voters())
+
+    def _meta_voters(self) -> Collection[NodeId]:
+        meta = self._host.find_meta() if self._raiser.version >= ClusterVersion.V0_7 else None  # COMPAT 0.6
+        return () if meta is None else voters_of(meta.group.members)
 
     def roomless(self) -> set[NodeId]:
         """The nodes whose open file limit leaves no room for another replica."""
@@ -418,6 +418,8 @@ class ClusterController:
             await asyncio.wait(awaited, timeout=STEP_SECONDS)
         await self._round()
         await self._raise_version()
+        if reservations_of(self.members, self._meta_voters()) != self._peering.book.reservations:
+            await self._publish()
 
     async def _wait(self) -> None:
         if not self._skipped_round or self._changed.is_set():
