@@ -77,7 +77,7 @@ class Bench:
     def find(self, oid: int) -> Any:
         return self.catalog.sequence_by_id(oid)
 
-    async def locked(self, oid: int, use: Any) -> Any:
+    async def locked(self, oid: int, use: Any, *, sets: bool = False) -> Any:
         return await use(self.find(oid))
 
     def as_owner(self, table: Any) -> AbstractContextManager[None]:

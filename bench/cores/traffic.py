@@ -14,7 +14,7 @@ _KEYS: Final = {"Allocate": "Draw", "Prewrite": "Mark", "OnePhaseCommit": "Commi
 """These calls keep their former names in the output, so that it can be compared between releases."""
 
 _NOT_FOR_READING: Final = frozenset(
-    {"LockRow", "LockEach", "LockNext", "Unlock", "ChangeRow", "Reserve", "catalog.sequence"}
+    {"LockRow", "LockEach", "LockNext", "Unlock", "ChangeRow", "Reserve", "AskSequences"}
     | {"CommitAll", "Mark", "Check", "Decide", "Finish", "append", "append_response"}
     | {"probe", "Renew", "heartbeat", "heartbeat_response"}
 )

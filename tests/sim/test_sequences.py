@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from shardforge.sql.catalog.sharing.sequence_service import SEQUENCE
+from shardforge.shard.calls.sequences import AskSequences
 from tests.asynchronous import given_by
 from tests.sim.scenes import run_scene
 from tests.sim.test_ddl import as_scene, clients_with_table
@@ -20,7 +20,7 @@ async def clients_with_sequence(cluster, options=""):
 
 def requests_of(cluster):
     sent = []
-    cluster.hold(SEQUENCE, when=sent.append)
+    cluster.hold(AskSequences, when=sent.append)
     return sent
 
 
@@ -59,7 +59,7 @@ async def test_many_rows_take_few_messages_and_leave_no_gap(cluster):
 async def test_sessions_share_a_request_up_to_the_last_value(cluster):
     await clients_with_sequence(cluster, "MAXVALUE 8")
     clients, sent = [await cluster.session(2) for _ in range(10)], requests_of(cluster)
-    first = cluster.hold(SEQUENCE)
+    first = cluster.hold(AskSequences)
     allocated = [client.start(NEXT) for client in clients]
     await asyncio.sleep(0.1)
     first.release()
@@ -70,9 +70,9 @@ async def test_sessions_share_a_request_up_to_the_last_value(cluster):
 @as_scene
 async def test_a_repeated_request_counts_once(cluster):
     one, two, _ = await clients_with_sequence(cluster)
-    cluster.hold(SEQUENCE, answers=True)
+    cluster.hold(AskSequences, answers=True)
     assert await two.value(NEXT) == 1
-    late = cluster.hold(SEQUENCE)
+    late = cluster.hold(AskSequences)
     await two.run("SELECT setval('s', 10)")
     assert await one.value(NEXT) == 11
     late.release()

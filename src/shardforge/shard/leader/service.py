@@ -8,15 +8,18 @@ merged, or when the replica's quarantine changes.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 
+from shardforge.errors import ConsensusError
 from shardforge.ids import META_SHARD, NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls.lone_changes import DECLINED
-from shardforge.shard.calls.messages import Handler
+from shardforge.shard.calls.messages import Handled, Handler
+from shardforge.shard.calls.sequences import AskSequences, SequenceResults
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.idle import IdleSkipper
 from shardforge.shard.host.quarantine import quarantine_of
@@ -53,6 +56,15 @@ class SqlHooks:
         self.next_key: locking.NextKey = lambda _: None
         self.compute: lone_changes.Compute = lambda _change, _draft: DECLINED
         self.query: reads.Query = lambda _query: DECLINED
+        self.sequences: Callable[[AskSequences], Handled[SequenceResults]] = _refuse_sequences
+
+
+def _refuse_sequences(_call: AskSequences) -> SequenceResults:
+    raise ConsensusError("the controller does not serve sequences yet", hint="Try again in a moment.")
+
+
+def _ask_sequences(leader: Leader, call: AskSequences) -> Handled[SequenceResults]:
+    return leader.sql.sequences(call)
 
 
 class TenureCounters:
@@ -109,6 +121,7 @@ class Leaders:
         self.handlers: dict[type, Handler[Leader]] = {}
         self.handle(*reads.HANDLERS, *stored.HANDLERS, *changes.HANDLERS, *locking.HANDLERS, *lone_changes.HANDLERS)
         self.handle(*commits.HANDLERS, *validation.HANDLERS, *endings.HANDLERS, *bulk_loads.HANDLERS)
+        self.handle(AskSequences.answered_by(_ask_sequences))
         self.host.listen(self._on_change)
         self.host.turns.is_alone = client.is_alone
         oracle.listeners.append(self._on_roster)

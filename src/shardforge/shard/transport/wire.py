@@ -12,7 +12,18 @@ import msgspec
 from shardforge.errors import NetworkError
 from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
-from shardforge.shard.calls import commits, controller, copies, feeds, locks, lone_changes, messages, reads, stored
+from shardforge.shard.calls import (
+    commits,
+    controller,
+    copies,
+    feeds,
+    locks,
+    lone_changes,
+    messages,
+    reads,
+    sequences,
+    stored,
+)
 from shardforge.shard.calls.messages import Answer, Call, Moved, Working
 
 METHOD: Final = "shard"
@@ -21,7 +32,7 @@ METHOD: Final = "shard"
 
 def _union_of(base: type[msgspec.Struct]) -> Any:
     """Return the union type of all calls or all answers. msgspec rejects it if two types have the same tag."""
-    subjects = (messages, reads, stored, feeds, locks, commits, lone_changes, copies, controller)
+    subjects = (messages, reads, stored, feeds, locks, commits, lone_changes, copies, controller, sequences)
     kinds = [one for subject in subjects for one in vars(subject).values() if isinstance(one, type)]
     return reduce(operator.or_, [one for one in kinds if issubclass(one, base) and one.__struct_config__.tag])
 

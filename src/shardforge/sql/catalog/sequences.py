@@ -44,8 +44,11 @@ class SequenceUser(Protocol):
         """Look up a sequence's current definition. A long statement's catalog snapshot may be older."""
         ...
 
-    async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
-        """Call `use` on a sequence while its definition is locked against changes. Raises: 42P01, 40P01, 55P03."""
+    async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]], *, sets: bool = False) -> T:
+        """Call `use` on a sequence while its definition is locked against changes. Raises: 42P01, 40P01, 55P03.
+
+        With `sets`, no process caches any of its values meanwhile.
+        """
         ...
 
 
@@ -173,7 +176,7 @@ class SequenceFunctions:
                 f" ({sequence.minimum}..{sequence.maximum})",
                 "22003",
             )
-        wait_here(self._user.locked(oid, partial(self._store.set, value=value, called=called)))
+        wait_here(self._user.locked(oid, partial(self._store.set, value=value, called=called), sets=True))
         state.replayed.pop(oid, None)
         if called:
             state.current[sequence.id] = value

@@ -3,7 +3,7 @@
 A reservation advances the sequence's stored position in the meta shard, in a separate small transaction that is never
 rolled back. After a crash, the next process to hand out values starts after the last reserved one, so values may be
 skipped but none is issued twice. The first reservation has 32 values, the same number that PostgreSQL logs ahead. Later
-ones double in size up to `RESERVATION_MAX`. `sequence_service` keeps one `Reserve` per sequence.
+ones double in size up to `RESERVATION_MAX`. `sequence_server` keeps one `Reserve` per sequence.
 """
 
 from __future__ import annotations
@@ -44,6 +44,11 @@ def reach(sequence: Sequence, position: codec.Position | None, requested: int) -
     return first, min(requested, available)
 
 
+def whole_blocks(sequence: Sequence, values: int) -> int:
+    """Round a number of values up to a multiple of the sequence's CACHE."""
+    return -(-values // sequence.cache) * sequence.cache
+
+
 def _initial_position(sequence: Sequence) -> codec.Position:
     return codec.Position(sequence.start, called=False)
 
@@ -81,7 +86,7 @@ class Reserve:
         self._coordinator = coordinator
         self.next = self.count = 0
         self.busy = asyncio.Lock()
-        """Callers hold this around the methods below, so that values are issued in reservation order."""
+        """Callers hold this around the methods that wait, so that values are issued in reservation order."""
         self.answers: dict[int, tuple[int, tuple[int, int]]] = {}
         """The number and result of each process's last request, to deduplicate retries."""
         self._end: int | None = None
@@ -96,8 +101,12 @@ class Reserve:
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """Allocate up to `wanted` values, and return (first value, count). Raises: 2200H."""
         if not self.count:
-            await self._reserve(sequence, max(wanted, sequence.cache, self._batch_size))
+            await self._reserve(sequence, whole_blocks(sequence, max(wanted, self._batch_size)))
             self._batch_size = min(2 * max(wanted, self._batch_size), RESERVATION_MAX)
+        return self.take(sequence, wanted)
+
+    def take(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
+        """Like `allocate`, but only from the values that are already reserved."""
         first, count = self.next, min(self.count, wanted)
         self.next += count * sequence.increment
         self.count -= count
@@ -122,11 +131,20 @@ class Reserve:
         if self._end is not None and self.next == first + count * sequence.increment:
             self.next, self.count = first, self.count + count
 
-    async def set(self, sequence: Sequence, position: codec.Position) -> None:
-        """Restart the sequence from a position."""
+    async def set(self, sequence: Sequence, position: codec.Position, check_current: Callable[[], None]) -> None:
+        """Restart the sequence from a position.
+
+        `check_current` raises if another reserve may have replaced this one. It runs under the lock of the position's
+        row, so a former controller cannot move the position back behind its successor's reservations.
+        """
+
+        def restart(_: codec.Position | None) -> codec.Position:
+            check_current()
+            return position
+
         self._origin = None
         self.count, self._end, self._batch_size = 0, None, CACHE_AHEAD
-        await update_position(self._coordinator, sequence.storage_id, lambda _: position)
+        await update_position(self._coordinator, sequence.storage_id, restart)
 
     async def position(self, sequence: Sequence) -> codec.Position:
         """The position that `SELECT last_value, is_called` shows. Values that are only reserved count as unissued."""

@@ -1,64 +1,55 @@
-"""Gives each process access to sequence values, which the controller hands out in one cluster-wide order.
+"""Gives each process access to sequence values.
 
-The controller is the one process that holds the cluster's control lease. It keeps a `Reserve` per sequence: values that
-it has durably reserved and can issue from memory. In the controller's process, taking a value is a function call.
+The controller issues all values from its reserves (`sequence_server`). In its own process, taking a value is a function
+call. Any other process sends a request (`sequence_client`).
 
-Any other process has at most one request in flight per sequence, and batches the sessions that ask meanwhile into the
-next request. It caches no values, except *spares*: values prefetched for a multi-row statement, which are given back if
-unused. A temporary sequence is served by its session's process.
+With CACHE 1, values have one cluster-wide order. A process then keeps none except *spares*: values prefetched for a
+multi-row statement, which are given back if unused. With a larger CACHE, sessions take their values from a block that
+their process keeps (`sequence_cache`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import enum
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from copy import copy
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from shardforge.encoding.keys import KeyColumn, key_encoder
-from shardforge.errors import ConsensusError, DatabaseError
-from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
+from shardforge.rpc.calls import pack, unpack
+from shardforge.rpc.peers import PeerGroup
 from shardforge.shard.client.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
-from shardforge.sql.catalog.sharing.reserves import RESERVATION_MAX, Reserve, update_position
+from shardforge.sql.catalog.sharing.reserves import RESERVATION_MAX, update_position
+from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache
+from shardforge.sql.catalog.sharing.sequence_client import SequenceClient
+from shardforge.sql.catalog.sharing.sequence_server import (
+    OUTDATED,
+    Action,
+    NotControllerError,
+    Request,
+    Result,
+    SequenceServer,
+)
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.row_locks import Serial
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.txn.store import Store
 
 _UNBATCHED_VALUES: Final = 4
-"""A statement with an unknown row count first allocates this many values one at a time.
+"""A statement with an unknown row count first allocates this many values, or cached blocks, one at a time.
 
 After that, each batch is as large as the number of values that it has used so far.
 """
 _SPARE_TTL_NS: Final = 200_000_000
 """The age at which spares expire, so that a long statement's values stay close to those of other sessions."""
-
-
-class _Action(enum.IntEnum):
-    ALLOCATE = 1
-    GIVE_BACK = 2
-    SET = 3
-    POSITION = 4
-
-
-class _Request(msgspec.Struct, frozen=True, array_like=True):
-    number: int
-    sequence: Sequence
-    action: _Action
-    value: int
-    count: int
-    """The number of values to allocate or give back. For SET, and in the reply to POSITION, it holds `is_called`."""
 
 
 class SerialKey(msgspec.Struct, frozen=True, array_like=True):
@@ -68,7 +59,12 @@ class SerialKey(msgspec.Struct, frozen=True, array_like=True):
     column: KeyColumn
 
 
-SEQUENCE: Final = Method("catalog.sequence", _Request, tuple[int, int], seconds=CALL_SECONDS)
+def may_be_cached(sequence: Sequence) -> bool:
+    """Whether other processes may cache the sequence's values.
+
+    This does not depend on the cluster version, because they may have learned of a new version before this process.
+    """
+    return sequence.cache > 1 and not sequence.temporary_session
 
 
 @dataclass(slots=True)
@@ -103,30 +99,40 @@ class SequenceStore:
         self._locks = locks
         self._store: Store | None = None
         self._peers: PeerGroup | None = None
-        self._term = 0
-        """The controller term in which `_reserves` were created."""
-        self._reserves: dict[int, Reserve] = {}
-        self._temporary: dict[int, Reserve] = {}
-        self._queues: dict[int, deque[tuple[_Request, asyncio.Future[tuple[int, int]]]]] = {}
+        self._server = SequenceServer(coordinator)
+        self._client: SequenceClient | None = None
+        self._cache: SequenceCache | None = None
         self._spares: dict[Spares, None] = {}
-        self._numbers = count(1)
 
     def join(self, store: Store, peers: PeerGroup) -> None:
         """Connect to the cluster membership. Without it, only stored positions can be read."""
         self._store, self._peers = store, peers
-        peers.membership.calls.answer(SEQUENCE, self._on_request)
+        self._server.join(store)
+        self._client = SequenceClient(store, peers)
+        self._cache = SequenceCache(store.membership, peers.tasks, self._server.reserve_of, self._fetch)
+        self._locks.on_writers_barred = self._cache.invalidate
         store.services.leaders.sql.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
-        """The maps that hold the reserves, by storage number. Removing a reserve only leaves a gap in its sequence."""
-        return self._reserves, self._temporary
+        """The maps of reserves and cached blocks, by storage number or oid. Removing an entry only leaves a gap."""
+        return self._server.reserves, self._server.temporary, {} if self._cache is None else self._cache.blocks
+
+    def _cache_of(self, sequence: Sequence) -> SequenceCache | None:
+        """The cache, if the sequence uses it. Release 0.6.0 does not invalidate caches, so it must be gone first."""
+        if sequence.cache == 1 or self._store is None:
+            return None
+        return self._cache if self._store.services.host.gate.allows(ClusterVersion.V0_7) else None
 
     # ---- sessions --------------------------------------------------------------------------------
 
     def take(self, sequence: Sequence) -> int | None:
-        """The next value, if it is in this process's memory and no DDL has locked the sequence."""
-        reserve = self._reserve_of(sequence)
-        if reserve is None or not reserve.count or self._locks.bars_writers(sequence.id):
+        """The next value, if it is in this process's memory and no DDL or setval has locked the sequence."""
+        if self._locks.bars_writers(sequence.id):
+            return None
+        if sequence.cache > 1 and (cache := self._cache_of(sequence)) is not None:
+            return cache.take(sequence)
+        reserve = self._server.reserve_of(sequence)
+        if reserve is None or not reserve.count:
             return None
         value = reserve.next
         reserve.next += sequence.increment
@@ -136,18 +142,25 @@ class SequenceStore:
     async def next(self, spares: Spares, statement_us: int, sequence: Sequence) -> int:
         """The next value for a session's statement. Raises: 2200H."""
         assert self._peers is not None, "sessions of stale reads allocate nothing"
+        cache = self._cache_of(sequence)
+        if cache is not None and (value := cache.take(sequence)) is not None:
+            return value
         spare, clock = spares.by_storage.get(sequence.storage_id), self._peers.clock
         if spare is not None and (
             spare.statement_us != statement_us or clock.monotonic_ns() - spare.allocated_ns > _SPARE_TTL_NS
         ):
             self._return_spare(spare)
             spare = None
-        if self._reserve_of(sequence) is not None:
-            return (await self._ask(sequence, _Action.ALLOCATE, 0, 1))[0]
+        if self._server.reserve_of(sequence) is not None:
+            return (await (self._fetch(sequence, 1) if cache is None else cache.allocate(sequence, 1, 1)))[0]
         if spare is None or not spare.count:
-            used = 0 if spare is None else spare.used
-            requested = spares.rows or (1 if used < _UNBATCHED_VALUES else min(used, RESERVATION_MAX))
-            first, allocated = await self._ask(sequence, _Action.ALLOCATE, 0, requested)
+            used, block = 0 if spare is None else spare.used, 1 if cache is None else sequence.cache
+            requested = spares.rows or (1 if used < _UNBATCHED_VALUES * block else min(used, RESERVATION_MAX))
+            if cache is not None:  # the values stay in the cache, so this spare only counts them
+                used += max(requested, block)
+                self._store_spare(spares, _Spare(sequence, statement_us, clock.monotonic_ns(), 0, 0, used))
+                return (await cache.allocate(sequence, 1, requested))[0]
+            first, allocated = await self._fetch(sequence, requested)
             spare = _Spare(sequence, statement_us, clock.monotonic_ns(), first, allocated, used)
             self._store_spare(spares, spare)
         spare.next += sequence.increment
@@ -160,7 +173,7 @@ class SequenceStore:
 
         If so, `allocate_with_locks` can fetch the value in the same message as a lock request to that shard.
         """
-        if self._store is None or sequence.temporary_session:
+        if self._store is None or sequence.temporary_session or self._cache_of(sequence) is not None:
             return False
         spare = spares.by_storage.get(sequence.storage_id)
         if spare is not None and (spare.count or spare.statement_us == statement_us):
@@ -204,132 +217,64 @@ class SequenceStore:
 
     async def allocate(self, sequence: Sequence, wanted: int) -> tuple[int, int]:
         """Allocate up to `wanted` values for one statement, and return (first value, count). Raises: 2200H."""
+        if (cache := self._cache_of(sequence)) is not None:
+            return await cache.allocate(sequence, wanted, wanted)
         self._return_all_spares(sequence)
-        return await self._ask(sequence, _Action.ALLOCATE, 0, wanted)
+        return await self._fetch(sequence, wanted)
 
     def give_back(self, sequence: Sequence, first: int, values: int) -> asyncio.Future[Any] | None:
         """See `Reserve.give_back`. Returns the future of the controller's reply, if that is another process."""
-        reserve = self._reserve_of(sequence)
-        if reserve is None:
-            return self._send(_Request(0, sequence, _Action.GIVE_BACK, first, values))
-        reserve.give_back(sequence, first, values)
+        source = self._cache_of(sequence) or self._server.reserve_of(sequence)
+        if source is None:
+            return self._send(Request(0, sequence, Action.GIVE_BACK, first, values))
+        source.give_back(sequence, first, values)
         return None
 
     async def set(self, sequence: Sequence, value: int, *, called: bool) -> None:
-        """setval(): the next value is `value`, or the one after it when `called`. Not rolled back."""
+        """setval(): the next value is `value`, or the one after it when `called`. Not rolled back.
+
+        Requires: if `may_be_cached`, a lock that blocks the sequence's writers in all processes. The request can
+        outlive that lock, if its session is cancelled or its process dies. It therefore names the position that it
+        replaces, and has no effect once a process has fetched another block.
+        """
         self._return_all_spares(sequence)
-        await self._ask(sequence, _Action.SET, value, int(called))
+        if self._cache is not None:  # the session may have filled a block since it got the lock
+            self._cache.invalidate(sequence.id)
+        result: Result = OUTDATED
+        while result == OUTDATED:
+            expected = await self.position(sequence) if may_be_cached(sequence) else None
+            result = await self._ask(Request(0, sequence, Action.SET, value, int(called), expected))
 
     async def position(self, sequence: Sequence) -> codec.Position:
-        """The position that `SELECT last_value, is_called` shows. Values that are only reserved count as unissued."""
+        """The position that `SELECT last_value, is_called` shows.
+
+        Values in a process's cache count as issued, and those that are only reserved do not.
+        """
         self._return_all_spares(sequence)
-        last, called = await self._ask(sequence, _Action.POSITION, 0, 0)
+        last, called = await self._ask(Request(0, sequence, Action.POSITION, 0, 0))
         return codec.Position(last, bool(called))
 
     async def place(self, storage_id: int, position: codec.Position) -> None:
         """Store the initial position of a new storage id."""
         await update_position(self._coordinator, storage_id, lambda _: position)
 
-    # ---- requests to the controller --------------------------------------------------------------
-
-    async def _ask(self, sequence: Sequence, action: _Action, value: int, values: int) -> tuple[int, int]:
-        request, reserve = _Request(0, sequence, action, value, values), self._reserve_of(sequence)
-        if reserve is not None:
-            async with reserve.busy:
-                result = await _carry_out(reserve, request)
-            if self._reserve_of(sequence) is reserve:
-                return result
-        return await self._send(request)
-
-    def _send(self, request: _Request) -> asyncio.Future[tuple[int, int]]:
-        assert self._peers is not None, "without a membership every sequence is answered here"
-        future: asyncio.Future[tuple[int, int]] = asyncio.get_running_loop().create_future()
-        storage = request.sequence.storage_id
-        if storage not in self._queues:
-            self._queues[storage] = deque()
-            _ = self._peers.tasks.spawn(self._drain_queue(self._peers, storage))
-        self._queues[storage].append((request, future))
-        return future
-
-    async def _drain_queue(self, peers: PeerGroup, storage: int) -> None:
-        queue = self._queues[storage]
-        while queue:
-            if queue[0][1].cancelled():
-                queue.popleft()
-                continue
-            head = queue[0][0]
-            batch = list(takewhile(lambda entry: entry[0].action is _Action.ALLOCATE, queue)) or [queue[0]]
-            total = sum(request.count for request, _ in batch)
-            request = _Request(next(self._numbers), head.sequence, head.action, head.value, total)
-            try:
-                value, remaining = await peers.membership.calls.to_controller(SEQUENCE, request)
-            except DatabaseError as error:
-                for _ in batch:  # values that could not be given back leave a gap
-                    _settle(queue.popleft()[1], (0, 0) if head.action is _Action.GIVE_BACK else copy(error))
-                continue
-            if head.action is not _Action.ALLOCATE:
-                _settle(queue.popleft()[1], (value, remaining))
-                continue
-            while remaining:  # requests that get no value stay queued
-                request, future = queue.popleft()
-                share = min(request.count, remaining)
-                _settle(future, (value, share))
-                value, remaining = value + share * head.sequence.increment, remaining - share
-        del self._queues[storage]
-
     # ---- the controller --------------------------------------------------------------------------
 
-    def _reserve_of(self, sequence: Sequence) -> Reserve | None:
-        """The reserve of a sequence, or None if this process may not currently hand out its values."""
-        store, reserves = self._store, self._temporary
-        if store is not None and not sequence.temporary_session:
-            term, reserves = store.services.authority.leased_term(), self._reserves
-            if not term:
-                return None
-            if term != self._term:  # another controller may have handed out later values
-                self._term = term
-                reserves.clear()
-        found = reserves.get(sequence.storage_id)
-        if found is None:
-            found = reserves[sequence.storage_id] = Reserve(self._coordinator)
-        return found
+    async def _fetch(self, sequence: Sequence, wanted: int) -> Result:
+        return await self._ask(Request(0, sequence, Action.ALLOCATE, 0, wanted))
+
+    async def _ask(self, request: Request) -> Result:
+        if self._server.reserve_of(request.sequence) is not None:
+            with suppress(NotControllerError):
+                return await self._server.carry_out(request)
+        return await self._send(request)
+
+    def _send(self, request: Request) -> asyncio.Future[Result]:
+        assert self._client is not None, "without a membership every sequence is answered here"
+        return self._client.send(request)
 
     def _next_key(self, serial: bytes) -> tuple[int, bytes] | None:
         """Allocate a value of a serial primary key without waiting, and return it with its row's key, or None."""
         sequence, key = unpack(serial, tuple[Sequence, SerialKey])
         value = self.take(sequence) if self._coordinator.holds_lease() else None
         return None if value is None else (value, key_encoder([key.column], key.prefix)((value,)))
-
-    async def _on_request(self, sender: int, request: _Request) -> tuple[int, int]:
-        reserve = self._reserve_of(request.sequence)
-        if reserve is not None:
-            async with reserve.busy:
-                number, result = reserve.answers.get(sender, (0, (0, 0)))
-                if number < request.number:
-                    result = await _carry_out(reserve, request)
-                    reserve.answers[sender] = request.number, result
-            if self._reserve_of(request.sequence) is reserve:
-                return result
-        raise ConsensusError("this process is not the controller")
-
-
-async def _carry_out(reserve: Reserve, request: _Request) -> tuple[int, int]:
-    if request.action is _Action.ALLOCATE:
-        return await reserve.allocate(request.sequence, request.count)
-    if request.action is _Action.POSITION:
-        position = await reserve.position(request.sequence)
-        return position.last, int(position.called)
-    if request.action is _Action.SET:
-        await reserve.set(request.sequence, codec.Position(request.value, bool(request.count)))
-    else:
-        reserve.give_back(request.sequence, request.value, request.count)
-    return 0, 0
-
-
-def _settle(future: asyncio.Future[tuple[int, int]], outcome: tuple[int, int] | DatabaseError) -> None:
-    if future.cancelled():
-        return
-    if isinstance(outcome, DatabaseError):
-        future.set_exception(outcome)
-    else:
-        future.set_result(outcome)
