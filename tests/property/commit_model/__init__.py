@@ -5,8 +5,8 @@ else may happen: another transaction, a new leader, a lost message, a dead proce
 history. A mutant is the protocol without one rule, and `broken("name")` stands where that rule is.
 
 Read `leader` first, because its calls are the protocol. `transaction` makes them. `lone_changes` has the commit by one
-call, `copies` has the reads at other processes, `process` has DDL and death, and `world` has time and
-faults. The model shares no code with the product.
+call, `copies` has the reads at other processes, `replicated` has the caches of replicated tables, `process` has DDL and
+death, and `world` has time and faults. The model shares no code with the product.
 
     python -m tests.property.commit_model --schedules 100000    # a longer search than the test's
     python -m tests.property.commit_model --mutants             # new seeds for `mutants`, after a change of the model

@@ -2,6 +2,7 @@
 
 from tests.property.commit_model.copies import Reader
 from tests.property.commit_model.leader import Leader
+from tests.property.commit_model.replicated import Cache
 from tests.property.commit_model.shard import CATALOG, LOST, GoneError, MovedError, RefusedError, Version
 
 ADVISORY = "advisory"
@@ -24,6 +25,7 @@ class Process:
         self.notes = {}  # the DDL statements that want the table, each with its incarnation
         self.done = set()  # those that have had it
         self.reader = Reader(self.world)
+        self.cache = Cache(self)
         if not self.broken("newcomers serve before they are listed"):
             self.world.roster[self.incarnation] = self
 
@@ -104,9 +106,11 @@ class Process:
             yield from self.rest(incarnation, 2)
             other = self.world.pick(list(roster.values()))
             if other.ready and not self.world.loses():
-                notes = dict(other.notes)
+                notes, granted = dict(other.notes), set(other.cache.granted)
                 yield from self.rest(incarnation)
                 self.notes |= {ddl: owner for ddl, owner in notes.items() if ddl not in self.done}
+                if not self.broken("newcomers know no marks and key locks"):
+                    self.cache.granted |= {lock for lock in granted if lock[0] not in self.cache.released}
                 break
         yield from self.read_catalog()
         self.ready = True
@@ -122,6 +126,8 @@ class Process:
     def define(self, definition):
         if definition.at > self.definition.at or self.broken("old definitions replace new ones"):
             self.definition = definition
+            if not self.broken("definitions keep the cached rows"):
+                self.cache.empty()
 
     def enter(self, txn):
         """A transaction begins, unless a DDL statement wants the table. If that one is dead, the catalog tells."""

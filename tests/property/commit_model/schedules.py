@@ -1,5 +1,6 @@
 """A theme and a seed name one schedule. A theme has few kinds of statements and faults, so that these meet often."""
 
+from itertools import product
 from typing import NamedTuple
 
 from tests.property.commit_model.judge import violations
@@ -15,12 +16,14 @@ NOWAIT = ("lock_nowait", A), ("lock_nowait", B)
 UNIQUES = ("insert", UNIQUE), ("delete", UNIQUE), ("read", UNIQUE, A)
 REFERENCES = ("add_child", CHILD), ("add_child", CHILD2), ("drop_parent",), ("drop_parent",), ("change", PARENT)
 OTHERS = ("insert", PARENT), ("delete", CHILD), ("read", CHILD, B), ("read_stale", PARENT, CHILD), ("advise",)
+CACHED = ("read_cached", A), ("read_cached", A), ("read_cached", A, B), ("read_cached", B, A)
+DEATHS = (World.lose_process,)
 TENURES = World.change_leader, World.change_leader, World.split, World.merge
 FAULTS = (*TENURES, World.change_controller, World.lose_process, World.sweep)
 
 
 class Theme(NamedTuple):
-    """A schedule picks from each field. The last three are numbers of transactions."""
+    """A schedule picks from each field. `blocks`, `lone` and `ddl` are numbers of transactions."""
 
     steps: tuple
     faults: tuple = TENURES
@@ -28,6 +31,8 @@ class Theme(NamedTuple):
     blocks: tuple = (2, 3, 4, 6, 8)
     lone: tuple = (0,)
     ddl: tuple = (0,)
+    replicated: tuple = ()
+    """The rows of a replicated table."""
 
 
 THEMES = {
@@ -52,14 +57,26 @@ THEMES = {
     "references": Theme(REFERENCES),
     "lone": Theme(CHANGES + UNIQUES, (*TENURES, World.sweep), blocks=(0, 2), lone=(4, 10)),
     "receipts": Theme((), (World.split, World.merge, World.sweep), blocks=(0,), lone=(20,)),
-    "ddl": Theme(CHANGES, (World.lose_process,), blocks=(0, 3), lone=(0, 4), ddl=(1, 2)),
+    "ddl": Theme(CHANGES, DEATHS, blocks=(0, 3), lone=(0, 4), ddl=(1, 2)),
     "advisory": Theme((("advise",),), (World.change_controller, World.lose_process)),
+    "replicated": Theme(
+        CHANGES + 2 * CACHED + REFERENCES + UNIQUES + (("read_cached", UNIQUE, PARENT), ("insert", PARENT)),
+        FAULTS,
+        blocks=(6, 12),
+        lone=(0, 2),
+        ddl=(0, 0, 2),
+        replicated=(A, PARENT, UNIQUE),
+    ),
+    "caches": Theme(CHANGES + 2 * CACHED, blocks=(6, 12), lone=(0, 2), replicated=(A,)),
+    "lost caches": Theme(CHANGES + 3 * CACHED, DEATHS, blocks=(8, 16), replicated=(A,)),
+    "cached layouts": Theme((("change", A), *CACHED), DEATHS, (0, 0.03), (8, 16), ddl=(2, 3), replicated=(A,)),
+    "cached references": Theme(REFERENCES, (*TENURES, *DEATHS), replicated=(PARENT,)),
 }
 
 
 def run(theme, seed, mutant=None):
     """Run one schedule, and say what is wrong with it, if anything."""
-    world = World(seed, THEMES[theme].losses, mutant)
+    world = World(seed, THEMES[theme].losses, THEMES[theme].replicated, mutant)
     _populate(world, THEMES[theme])
     if not world.run():
         return "stuck"
@@ -77,6 +94,8 @@ def _populate(world, theme):
     world.transactions += [
         Transaction(world, READ_COMMITTED, [step]) for step in lone + [("define",)] * pick(theme.ddl)
     ]
+    for process, key in product(world.processes, theme.replicated):
+        process.cache.read(key, None)  # it starts a fill, so that the first writer has something to invalidate
     for txn in world.transactions:
         world.spawn(txn.run(), world.random() * length)
     for _ in range(pick((0, 1, 2, 4, 8))):

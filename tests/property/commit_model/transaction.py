@@ -3,6 +3,7 @@
 from tests.property.commit_model.copies import ingest
 from tests.property.commit_model.leader import Leader
 from tests.property.commit_model.process import ADVISORY, Process
+from tests.property.commit_model.replicated import lock_keys, mark, release
 from tests.property.commit_model.shard import (
     ABORTED,
     CATALOG,
@@ -25,6 +26,8 @@ LEVELS = READ_COMMITTED, REPEATABLE_READ, SERIALIZABLE = "read committed", "repe
 class Transaction:
     def __init__(self, world, level, steps):
         self.world, self.broken, self.process = world, world.broken, world.pick(world.processes)
+        if steps[0][0] == "change_alone" and steps[0][1] in world.replicated:  # its one call would set no mark
+            steps = steps if self.broken("lone changes of replicated rows") else [("change", steps[0][1])]
         self.level, self.steps = level, steps
         self.defines, self.is_lone = ("define",) in steps, steps[0][0] == "change_alone"
         self.incarnation = self.number = self.snapshot = self.definition = self.anchor = None
@@ -37,6 +40,8 @@ class Transaction:
         self.sent = False  # a call that decides may be under way
         self.at = ABORTED
         self.advised = False  # it holds the advisory lock
+        self.has_checked = False  # it holds the key lock in its own process
+        self.has_told = False  # other processes may have its mark or its key lock
         # The rest is for the judge.
         self.state, self.began, self.ended, self.checked = "running", 0, 0, None
         self.seen = []  # (row, the version's writer, the read's timestamp, the last timestamp before the statement)
@@ -49,6 +54,13 @@ class Transaction:
 
     def allocate(self):
         return self.process.allocate(self.incarnation)
+
+    def is_replicated(self, key):
+        return key in self.world.replicated and self.definition.exists
+
+    def tell_all(self, handler):
+        self.has_told = True
+        return self.world.everywhere(self.process, handler, self)
 
     def each_shard(self, keys, handler, *args):
         """Call all shards that hold some of the rows, and repeat what is not answered."""
@@ -86,8 +98,10 @@ class Transaction:
     def finish(self):
         world = self.world
         if self.defines:
-            committed = Version(self.at, self, True) if self.at != ABORTED else self.definition
+            committed = Version(self.at, self, self.writes[CATALOG]) if self.at != ABORTED else self.definition
             yield from world.everywhere(self.process, Process.install, self, committed)
+        if self.has_told:
+            world.spawn(self.tell_all(release))
         while self.advised:
             yield from self.process.rest(self.incarnation)
             if world.granting and not world.loses():
@@ -133,6 +147,20 @@ class Transaction:
         for key in [key for key in keys if key not in self.writes]:
             if version := (yield from reader.read(self, key, at)):
                 self.note_read(key, version, at, began)
+            else:
+                yield from self.read_at((key,), at, began)
+
+    def read_cached(self, *keys):
+        """Read replicated rows in the cache of this process. At READ COMMITTED, one row needs no snapshot."""
+        at, began = self.snapshot, self.world.now if self.snapshot is None else self.began
+        if at is None and len(keys) > 1:
+            at = yield from self.process.reader.snapshot()
+        for key in [key for key in keys if key not in self.writes]:
+            yield from self.process.rest(self.incarnation)
+            if self.is_replicated(key) and (version := self.process.cache.read(key, at)):
+                self.note_read(key, version, self.world.now if at is None else at, began)
+                if self.broken("cached reads are not validated"):
+                    self.reads.pop(key, None)
             else:
                 yield from self.read_at((key,), at, began)
 
@@ -224,15 +252,19 @@ class Transaction:
             self.writes[key] = False
 
     def add_child(self, key):
-        if not (yield from self.lock(PARENT, KEY_SHARE)):
+        is_cached = self.is_replicated(PARENT) and self.process.cache.check(self, PARENT)
+        if not is_cached and not (yield from self.lock(PARENT, KEY_SHARE)):
             raise RefusedError("foreign key")
         yield from self.insert(key)
 
     def drop_parent(self):
         if (yield from self.lock(PARENT, DELETE)):
+            early = (yield from self.allocate()) if self.broken("the search is older than the key lock") else None
+            if self.is_replicated(PARENT) and not self.broken("removers take no key lock"):
+                yield from self.tell_all(lock_keys)
             began, at = self.world.now, self.snapshot
             if at is None or not self.broken("children looked for in the snapshot"):
-                at = yield from self.allocate()
+                at = early or (yield from self.allocate())
             found = yield from self.read_at(CHILDREN, at, min(began, at))
             if any(self.writes.get(key, found.get(key)) for key in CHILDREN):
                 raise RefusedError("foreign key")
@@ -240,11 +272,11 @@ class Transaction:
 
     def define(self):
         """DDL such as CREATE INDEX. Nobody uses the table while its rows are read and its definition changes."""
-        yield from self.lock(CATALOG, UPDATE)
+        was_replicated = yield from self.lock(CATALOG, UPDATE)
         yield from self.world.everywhere(self.process, Process.note, self, self.incarnation)
         began = self.world.now
         yield from self.read_at(KEYS[:CATALOG], (yield from self.allocate()), began)
-        self.writes[CATALOG] = True
+        self.writes[CATALOG] = not (self.world.replicated and was_replicated)
 
     def advise(self):
         """Take the model's one advisory lock, which is in the controller's memory."""
@@ -271,6 +303,11 @@ class Transaction:
                 yield from self.each_shard(self.locks, Leader.check, self.locks, {}, None)
             return
         self.anchor = next(iter(self.writes))
+        marks = any(map(self.is_replicated, self.writes)) and not self.broken("commits set no mark")
+        if marks and not self.broken("marks follow the commit"):  # C1
+            yield from self.tell_all(mark)
+        if marks and self.broken("marks go before the outcome is known"):
+            self.world.spawn(self.tell_all(release))
         try:
             while (at := (yield from self.attempt())) is LOST:
                 yield 1
@@ -279,6 +316,8 @@ class Transaction:
                 raise
             at = yield from self.ask(self.anchor, Leader.inquire, self.anchor, True)
         self.at = at
+        if marks and self.broken("marks follow the commit"):
+            yield from self.tell_all(mark)
         if at == ABORTED:
             raise RefusedError("aborted")
 

@@ -10,9 +10,10 @@ from tests.property.commit_model.shard import KEYS, GoneError, MovedError, Refus
 
 
 class World:
-    def __init__(self, seed, losses, mutant):
+    def __init__(self, seed, losses, replicated, mutant):
         self.rng = random.Random(seed)
         self.random, self.mutant = self.rng.random, mutant
+        self.replicated = replicated  # the rows of the table that may be replicated
         self.heap, self.steps, self.time = [], 0, 0.0
         self.now = 0  # the last timestamp that was allocated
         self.numbers = count(1)  # of incarnations, tenures, controllers and lone changes
