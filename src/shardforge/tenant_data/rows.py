@@ -38,15 +38,25 @@ def are_null(columns: Names, alias: str, joint: str) -> str:
 
 
 def advancing(table: Table, column: str, rows: str) -> str:
-    """Return a statement that moves a column's sequence past the values of `rows`, unless it is already there."""
+    """Return statements that move a column's sequence past the values of `rows`, unless it is already there.
+
+    A process may have cached such values even then. An ALTER SEQUENCE empties the caches without the risk of moving the
+    position back, and is rolled back at once, so that other tenants do not wait for the commit.
+    """
     sequence = table.columns[column].sequence
     name, value = quote_literal(sequence), listed([column], "t")
+    emptying = (
+        f"BEGIN IF seqcache > 1 FROM pg_catalog.pg_sequence WHERE seqrelid = {name}::regclass THEN"
+        f" ALTER SEQUENCE {sequence} CACHE 1; RAISE EXCEPTION 'undo'; END IF;"
+        " EXCEPTION WHEN raise_exception THEN NULL; END"
+    )
     return (
         "SELECT pg_catalog.setval(seqrelid, edge) FROM pg_catalog.pg_sequence,"
         f" (SELECT min({value})::int8 AS low, max({value})::int8 AS high FROM {rows}) r, {sequence} s,"
         " LATERAL (SELECT CASE WHEN seqincrement > 0 THEN high ELSE low END AS edge) e"
         f" WHERE seqrelid = {name}::regclass AND edge BETWEEN seqmin AND seqmax"
         " AND (edge = last_value AND NOT is_called OR edge <> last_value AND (edge > last_value) = (seqincrement > 0))"
+        f";\nDO {quote_literal(emptying)}"
     )
 
 

@@ -392,6 +392,15 @@ def test_restore_checks_deferred_keys_and_waits_for_the_deletion_of_a_target(sho
     assert "23503" in beside(shop, "DELETE FROM currency", lambda: shop.tenant("restore", "--to", then, code=2))
 
 
+def test_restore_empties_the_caches_of_a_restarted_sequence(shop):
+    then = shop.now()
+    shop.sql('DELETE FROM "Like %s"; DELETE FROM comment; ALTER SEQUENCE comment_id_seq RESTART 0 MINVALUE 0 CACHE 10')
+    assert shop.sql("SELECT nextval('comment_id_seq')") == [(0,)]
+    shop.tenant("restore", "--to", then)
+    assert shop.sql("INSERT INTO comment (task_id) VALUES (1) RETURNING id") == [(10,)]
+    assert shop.sql("SELECT cache_size FROM pg_sequences WHERE sequencename = 'comment_id_seq'") == [(10,)]
+
+
 def test_restore_refuses_a_time_that_it_cannot_read(shop):
     then = shop.now()
     assert "had no rows" in shop.refused("restore", "--to", then, "--value", 9)

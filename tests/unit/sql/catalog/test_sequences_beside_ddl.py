@@ -104,7 +104,8 @@ async def test_a_cursor_from_before_allocates_from_the_altered_sequence(both):
     assert len(set(values)) == 9001
 
 
-async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is_altered(both):
+@pytest.mark.parametrize("caches", [[1], [1, 3, 50]])
+async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is_altered(both, caches):
     altering, chance = await both.connect_to_leader(), random.Random(1)
     await altering.execute("CREATE TABLE t (id serial, n int)")
 
@@ -115,7 +116,7 @@ async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is
 
     writing = asyncio.gather(write(await both.connect()), write(await both.connect_to_leader()))
     while not writing.done():
-        await altering.execute("BEGIN; ALTER SEQUENCE t_id_seq CACHE 1")
+        await altering.execute(f"BEGIN; ALTER SEQUENCE t_id_seq CACHE {chance.choice(caches)}")
         await altering.execute(chance.choice(["COMMIT", "ROLLBACK"]))
     await writing
     assert await altering.fetchval("SELECT count(*) - count(DISTINCT id) FROM t") == 0

@@ -166,13 +166,15 @@ async def test_a_large_copy_does_what_a_small_one_does(
         assert any(reader.rows for reader in readers) or not case.by_worker
 
 
+@pytest.mark.parametrize("cache", [1, 7, 1000])
 async def test_a_load_that_begins_again_leaves_no_gap_in_a_sequence(
-    readers: list[Lines], monkeypatch: pytest.MonkeyPatch
+    readers: list[Lines], monkeypatch: pytest.MonkeyPatch, cache: int
 ) -> None:
     monkeypatch.setattr(bulk, "LOCK_MS", 1)
     async with running_node() as node:
         session, other = session_of(node), session_of(node)
         await run(session, "CREATE TABLE t (n serial, v text)")
+        await run(session, f"ALTER SEQUENCE t_n_seq CACHE {cache}")
         await run(other, "BEGIN")
         await run(other, "LOCK t IN ACCESS SHARE MODE")
         await copied(session, "COPY t (v) FROM STDIN", "some words\n" * 200)
