@@ -103,6 +103,7 @@ COMPILED: Final = {
         "many_rows membership newest point_reads proposals read_views reader records row_locks rows savepoints scan "
         "snapshots spans states transaction undo_log write_gate writes"
     ),
+    "txn.replicated": "cache pages",
     "txn.stale": "reader store",
 }
 """The compiled modules, by package. Point reads and small writes spend their time in them."""

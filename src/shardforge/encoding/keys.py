@@ -67,6 +67,8 @@ _pack_u32 = struct.Struct(">I").pack
 _pack_double = struct.Struct(">d").pack
 _unpack_u64 = struct.Struct(">Q").unpack
 _pack_table_index = struct.Struct(">II").pack
+RANGE_PREFIX_BYTES: Final = 9
+"""The length of a `range_prefix`."""
 
 
 # ---- payloads: one function per kind, ascending --------------------------------------------------
@@ -588,7 +590,7 @@ def is_colocated(key: bytes) -> bool:
 
 def without_values(key: bytes) -> bytes:
     """The prefix of a key that reveals no column values: its kind, and its hash or its table and index."""
-    return key[: {b"g": 3, b"h": 11, b"r": 9}.get(key[:1], 1)]
+    return key[: {b"g": 3, b"h": 11, b"r": RANGE_PREFIX_BYTES}.get(key[:1], 1)]
 
 
 def prefix_end(key: bytes) -> bytes:

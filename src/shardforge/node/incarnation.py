@@ -166,6 +166,7 @@ class Incarnation:
         saved = None if directory is None else directory / "vectors"
         instance.vectors = vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
         budget.users["transactions"] = lambda: store.coordinator.memory.used
+        budget.users["replicated"] = lambda: store.coordinator.replicated.memory
         budget.users["vectors"] = lambda: vectors.memory
         budget.users["workers"] = lambda: workers.memory
         examiner = Examiner(

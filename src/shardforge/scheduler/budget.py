@@ -24,7 +24,7 @@ STEP_BYTES: Final = 1 << 20
 """Memory is reported to the budget in increments of this size, so a small statement never touches it."""
 WAIT_SECONDS: Final = 10.0
 """How long a statement waits for other consumers to release memory."""
-PINNED_CONSUMERS: Final = ("program", "caches", "vectors")
+PINNED_CONSUMERS: Final = ("program", "caches", "replicated", "vectors")
 """The consumers that never release memory under pressure."""
 
 

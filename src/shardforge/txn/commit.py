@@ -11,6 +11,8 @@ A transaction that has touched only one shard sends it a single `OnePhaseCommit`
     4. `Decide` makes the anchor's leader write the commit record. The transaction is committed once a majority has it.
     5. `Finish` releases the locks, and lets the leaders resolve the intents into versions.
 
+A transaction that has written a replicated table first *marks* it in every process, until the outcome is known.
+
 One run through these steps is an *attempt*. If a shard changes its leader or splits meanwhile, the commit retries with
 a new attempt. `OnePhaseCommit` and `Decide` are the *deciding calls*.
 
@@ -31,7 +33,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import unpatched
-from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
+from shardforge.errors import DatabaseError, NoLeaderError, QueryError, TransactionError
 from shardforge.ids import META_SHARD, Timestamp
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible
 from shardforge.shard.calls.commits import Check, Decide, Decided, Inquire, OnePhaseCommit, Prewrite, Prewritten
@@ -130,6 +132,8 @@ class CommitProcess:
 
         Until then, its leaders make even NOWAIT and SKIP LOCKED wait, so no client can observe the remaining locks.
         """
+        self._marking: asyncio.Task[None] | None = None
+        """The task that marks the written replicated tables, if there are any."""
         self._verdict: Verdict = ABORTED
         self._abort_error: DatabaseError | None = None
         """The error for the client if the transaction is aborted."""
@@ -139,11 +143,12 @@ class CommitProcess:
         tell(self._begin, None)
 
     def _begin(self, _nothing: object) -> None:
-        """Run the attempt immediately, or in a task if there are enough writes or reads to make preparing it slow."""
+        """Run the attempt immediately, or in a task if it needs marks or has enough keys to make preparing it slow."""
         reads, gate = self._transaction.reads, self._coordinator.write_gate
+        has_many_reads = reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS
         if self._transaction.passes_gate and not gate.try_enter(self._transaction.id):
             self._refuse(gate.refusal("COMMIT"))
-        elif self._needs_streaming() or (reads is not None and max(len(reads.keys), len(reads.spans)) > ROWS):
+        elif has_many_reads or self._needs_streaming() or self._coordinator.replicated.written_by(self._transaction):
             self._in_task(self._prepare_attempt())
         else:
             self._run_attempt(Attempt(self._coordinator.router, self._transaction, None))
@@ -152,6 +157,8 @@ class CommitProcess:
         """Record that the client has stopped waiting. It gets no reply, and no further attempt starts."""
         if self._reply is not None:
             self._reply, self._no_retry = None, True
+            if self._marking is not None:
+                self._marking.cancel()
 
     def _answer(self, error: DatabaseError | None) -> None:
         """Reply to the client, unless it has been answered already or has left."""
@@ -179,6 +186,7 @@ class CommitProcess:
         """Stop after an unexpected failure, and reply with 40003 unless the transaction is known to be committed.
 
         This process forgets the transaction. The leaders detect that, and finish it according to its commit record.
+        Its marks stay, because it may still commit.
         """
         try:
             if self._is_tracked():
@@ -219,6 +227,8 @@ class CommitProcess:
         """Stream the writes if necessary, partition the transaction by shard, and run the attempt. This can be slow."""
         if self._current is None and self._needs_streaming() and not self._is_dense():
             await preemptible(stream(self._coordinator, self._transaction, everything=True))
+        if self._current is None:
+            await self._mark()
         while True:
             attempt = await run_preemptible(Attempt, self._coordinator.router, self._transaction, self._current)
             if not any(shard.retired for shard in attempt.lock_epochs):  # a shard may move while this yields
@@ -227,6 +237,21 @@ class CommitProcess:
             if len(writes) > LARGE:
                 writes.sort(key=itemgetter(0))  # the engine writes consecutive keys fastest
         self._run_attempt(attempt)
+
+    async def _mark(self) -> None:
+        """Mark the written replicated tables in every process (rule C1).
+
+        This may wait seconds for an unresponsive process. Nothing is prewritten yet, so `abandon` can still abort.
+        """
+        cache = self._coordinator.replicated
+        storages = cache.written_by(self._transaction)
+        if storages and cache.marks is not None:
+            marking = self._coordinator.tasks.spawn(cache.marks.mark(self._transaction.id, storages))
+            self._marking = marking
+            await asyncio.wait({marking})
+            if marking.cancelled():
+                raise QueryError("canceling statement due to user request", "57014")
+            marking.result()
 
     def _run_attempt(self, attempt: Attempt) -> None:
         """Commit in one call if only one shard is involved. Otherwise start with `Prewrite`."""
@@ -467,6 +492,9 @@ class CommitProcess:
         transaction.timestamp = timestamp_of(self._verdict)
         self._coordinator.oracle.hear(transaction.timestamp)
         transaction.become(TxnState.COMMITTED if committed else TxnState.ENDED)
+        marks = self._coordinator.replicated.marks
+        if marks is not None and self._marking is not None:
+            marks.unmark(transaction.id)
         if transaction.on_end is not None:
             transaction.on_end(committed)
         self._answer(None if committed else _client_error(self._abort_error or lost_locks()))

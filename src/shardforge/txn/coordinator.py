@@ -42,6 +42,7 @@ from shardforge.txn.commit import CommitProcess
 from shardforge.txn.membership import Membership
 from shardforge.txn.records import SpentRecords
 from shardforge.txn.remote_filter import RemoteFilter
+from shardforge.txn.replicated.cache import TableCache
 from shardforge.txn.row_locks import RELEASE_WAIT_SECONDS, current_shards
 from shardforge.txn.rows import Isolation, Locked, WaitPolicy
 from shardforge.txn.snapshots import Snapshots
@@ -113,6 +114,7 @@ class Coordinator:
         self.write_gate = WriteGate()
         self.records = SpentRecords(client)
         self.tasks = Tasks()
+        self.replicated = TableCache(self)
         self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS
         self._counter: int = oracle.last  # a salvaged meta shard may reuse an incarnation number
 
@@ -132,9 +134,10 @@ class Coordinator:
     def lone_shard(self, key: bytes) -> Shard | None:
         """Return the shard to send a `LoneChange` to, or None to use the general path.
 
-        Only the general path can wait for a leader, report a specific error, or use asynchronous replication.
+        Only the general path can wait for a leader, report a specific error, use asynchronous replication, or mark a
+        replicated table.
         """
-        if self.asynchronous or self.frozen or self.oracle.full or not self.holds_lease():
+        if self.asynchronous or self.frozen or self.oracle.full or not self.holds_lease() or self.replicated.has(key):
             return None
         shard = self.router.shard_of(key)
         led = shard.tenure > 0 if shard.local is None else shard.local.serves
@@ -212,10 +215,16 @@ class Coordinator:
         return self._membership is not None and self._membership.held()
 
     def try_newest(self, key: bytes) -> Entry | None:
-        """Return the newest committed version, or None if that would require waiting."""
+        """Return the newest committed version, or None if that would require waiting.
+
+        A cached row of a replicated table has the timestamp 0.
+        """
         if self.stale is not None:
             self.client.note_read(key)
             return self.stale.try_version(key, self.stale.closed)
+        cached = self.replicated.try_entry(key, INFINITY)
+        if cached is not None:
+            return cached
         leader = self.router.shard_of(key).local
         return leader.try_newest(key) if leader is not None and self.holds_lease() else None
 

@@ -1,9 +1,9 @@
 """Reads the newest committed rows for a statement that runs to completion without yielding to the event loop.
 
-As long as the statement reads only from leaders in this process, nothing can change while it runs, so it needs no
-snapshot timestamp. Other processes do keep running, so a statement that reads one of their shards through a replica on
-this machine does need a timestamp. Any read that cannot be answered immediately raises DeclinedError, and the caller
-falls back to the general path.
+As long as the statement reads only from leaders in this process and from its cache of replicated tables, nothing can
+change while it runs, so it needs no snapshot timestamp. Other processes do keep running, so a statement that reads one
+of their shards through a replica on this machine does need a timestamp. Any read that cannot be answered immediately
+raises DeclinedError, and the caller falls back to the general path.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.point_reads import try_version
+from shardforge.txn.point_reads import try_value
 from shardforge.txn.reader import Reader
 from shardforge.txn.remote_filter import RemoteFilter
 from shardforge.txn.scan import UNLIMITED, Scan
@@ -41,7 +41,7 @@ class Newest(Reader):
     def _value(self, key: bytes) -> bytes | None:
         transaction, coordinator = self._transaction, self.coordinator
         if self._timestamp and key not in self.writes.values:
-            entry = try_version(coordinator.router.shard_of(key), key, self._timestamp)
+            entry = try_value(coordinator, key, self._timestamp)
         else:
             entry = coordinator.try_newest(key) if transaction is None else transaction.try_newest(key)
         if entry is None:

@@ -38,9 +38,15 @@ def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
         return None
 
 
+def try_value(coordinator: Coordinator, key: bytes, timestamp: Timestamp) -> Entry | None:
+    """Like `try_version`, but may use the cache of replicated tables, whose rows have the timestamp 0."""
+    cached = coordinator.replicated.try_entry(key, timestamp)
+    return try_version(coordinator.router.shard_of(key), key, timestamp) if cached is None else cached
+
+
 async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
     """Return the committed values of `keys` at a timestamp, in order."""
-    versions = await versions_at(coordinator, keys, timestamp)
+    versions = await _entries_at(coordinator, keys, timestamp, may_use_cache=True)
     return [entry[1] for entry in versions]
 
 
@@ -67,12 +73,21 @@ async def stored_values(transaction: Transaction, keys: Sequence[bytes], timesta
 
 async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[Entry]:
     """Like `values_at`, but also return the timestamp of each value."""
+    return await _entries_at(coordinator, keys, timestamp, may_use_cache=False)
+
+
+async def _entries_at(
+    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, *, may_use_cache: bool
+) -> list[Entry]:
     found: list[Entry] = []
     missing: list[int] = []
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
             yield_point()
-        entry = try_version(coordinator.router.shard_of(key), key, timestamp)
+        if may_use_cache:
+            entry = try_value(coordinator, key, timestamp)
+        else:
+            entry = try_version(coordinator.router.shard_of(key), key, timestamp)
         if entry is None:
             takes_long()
             missing.append(len(found))

@@ -120,8 +120,7 @@ class SpanScan(Scan):
             shard = self._shard or self._begin_part()
             if self._later_spans is not None and self._take_prefetched(self._later_spans, found):
                 continue
-            reader = None if shard is None else self._reader(shard)
-            if reader is not None and self._read_here(reader, versions, found, goal):
+            if shard is not None and self._read_without_call(shard, versions, found, goal):
                 continue
             if found:
                 break
@@ -231,7 +230,18 @@ class SpanScan(Scan):
         if self._low >= self._high:
             self._shard = None
 
-    # ---- a replica on this machine ---------------------------------------------------------------
+    # ---- rows on this machine --------------------------------------------------------------------
+
+    def _read_without_call(self, shard: Shard, versions: VersionScan, found: Chunk, goal: int) -> bool:
+        """Continue reading the part from the cache of replicated tables, or else from a local replica, if possible."""
+        count = min(goal - len(found), self._rows_left)
+        cached = self._coordinator.replicated.try_rows(self._low, self._high, self._timestamp, count, self.reverse)
+        if cached is not None:
+            versions.looked += 1 + len(cached[0])
+            self._take(found, cached[0], cached[1])
+            return True
+        reader = self._reader(shard)
+        return reader is not None and self._read_here(reader, versions, found, goal)
 
     def _reader(self, shard: Shard) -> VersionReader | None:
         """Return the local replica if no pending commit affects the part. Drop the iterator if it may be outdated."""

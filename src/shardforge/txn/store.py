@@ -125,6 +125,8 @@ class Store:
             "roll_calls_total": leaders.counters.reclaims,
             "timestamp_requests_total": self.services.authority.requests,
             "replica_reads_total": self.client.replica_reads,
+            "replicated_table_reads_total": self.coordinator.replicated.reads,
+            "replicated_table_fills_total": self.coordinator.replicated.fills,
             **self.services.copies.metrics(),
             "shards": len(self.router.shards),
             "splits_total": self.host.counters.splits,

@@ -42,7 +42,7 @@ from shardforge.txn.lock_batches import lock_next_batch
 from shardforge.txn.locking import may_write, record_lock, set_back, try_lock_row
 from shardforge.txn.many_rows import lock_run
 from shardforge.txn.numbers.counter import PRESENT, committed_key
-from shardforge.txn.point_reads import get_many, stored_values, try_version
+from shardforge.txn.point_reads import get_many, stored_values, try_value
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks
@@ -290,7 +290,7 @@ class Transaction(Reader):
         timestamp = self.snapshot or await self.read_timestamp()
         if self.reads is not None:
             self.reads.keys[key] = None
-        found = try_version(self.coordinator.router.shard_of(key), key, timestamp)
+        found = try_value(self.coordinator, key, timestamp)
         return (await stored_values(self, (key,), timestamp))[0] if found is None else found[1]
 
     def try_newest(self, key: bytes) -> Entry | None:

@@ -300,6 +300,8 @@ class Applier:
 
         try:
             await transaction.claim(_MUTEX_KEY)
+            if self._catalog.has_pending_ddl():  # a former controller's step may have made a table replicated
+                await self._catalog.catch_up()
             changes = await write(transaction, owner)
         except Exception, asyncio.CancelledError:  # release the lock on `_MUTEX_KEY` even after a bug
             locks.release_all(owner)

@@ -254,6 +254,8 @@ class Table(msgspec.Struct, frozen=True):
     """The database's letter classification, for stored expressions that are bound without a catalog."""
     type_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
     """The comment on the row type."""
+    replicated: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
+    """Whether every process caches the rows (`sharing.replicated`). `sharding` is then 'range'."""
 
     @property
     def is_view(self) -> bool:

@@ -46,6 +46,7 @@ from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.past import PastCatalogs
 from shardforge.sql.catalog.sharing.publisher import Publisher
 from shardforge.sql.catalog.sharing.remote_locks import RemoteLocks
+from shardforge.sql.catalog.sharing.replicated import ReplicatedTables
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.sharing.strong_locks import StrongLocks
@@ -154,6 +155,7 @@ class CatalogStore:
         else:
             await prepare(self.coordinator, locale)
             await self._load()
+        ReplicatedTables(self)
         self._loaded.set()
 
     async def close(self) -> None:

@@ -119,10 +119,6 @@ def _nothing() -> None:
     """The default `on_advance` callback, for a request that is queued in no other process."""
 
 
-def _ignore(_table: int) -> None:
-    """The default `on_writers_barred` callback."""
-
-
 class Waiter:
     """A request in a table's queue.
 
@@ -214,7 +210,7 @@ class TableLocks:
         """The deadlock detector. `CatalogStore` replaces it by the node's, which sees both table and row waits."""
         self.everywhere: ClusterLocks | None = None
         """Acquires strong locks in all processes. None in a catalog for stale reads."""
-        self.on_writers_barred: Callable[[int], None] = _ignore
+        self.on_writers_barred: list[Callable[[int], None]] = []
         """Called with the table whenever this process grants a lock that blocks writers."""
 
     def is_used(self, table: int) -> bool:
@@ -246,8 +242,12 @@ class TableLocks:
         if 1 << number == _ALL:
             self.exclusive += 1
         if 1 << number & _BLOCKS_WRITERS:
-            self.on_writers_barred(table)
+            self._report_barred(table)
         return True
+
+    def _report_barred(self, table: int) -> None:
+        for listener in self.on_writers_barred:
+            listener(table)
 
     def would_wait(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether `try_acquire` would fail."""
@@ -265,7 +265,7 @@ class TableLocks:
         owner.held[table] = held = owner.held.get(table, 0) | 1 << mode
         state.hold(owner, held)
         if 1 << mode & _BLOCKS_WRITERS:
-            self.on_writers_barred(table)
+            self._report_barred(table)
 
     def is_blocked(self, owner: LockOwner, table: int, mode: TableLockMode) -> bool:
         """Whether a request would have to wait in this process."""

@@ -17,6 +17,8 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 LAYOUT_OPTIONS: Final = frozenset({"shard_key", "sharding"})
+REPLICATED: Final = "replicated"
+"""The value of sharding that declares the range layout together with `Table.replicated`."""
 LABEL_PROVIDER: Final = "shardforge"
 """The provider of the security label that holds a schema's default shard key."""
 _NAME: Final = re.compile(rf'[{BLANKS}]*"((?:[^"]|"")*)"[{BLANKS}]*,|([^,]*),')
@@ -56,7 +58,7 @@ def own_layout(table: Table) -> dict[str, str]:
     if not has_explicit_layout(table) and not (sharding.shard_key and table.bound is None):
         return {}
     if not sharding.shard_key:
-        return {"sharding": sharding.kind}
+        return {"sharding": REPLICATED if table.replicated else sharding.kind}
     names = {column.id: column.name for column in table.columns}
     return {"shard_key": shard_key_text(names[attnum] for attnum in sharding.shard_key)}
 

@@ -7,7 +7,8 @@ serves to reconstruct the catalog at an earlier timestamp (`past`).
 A strong table lock, such as DDL takes, is requested from every process (`strong_locks`), and each keeps a local record
 of it, called a note (`remote_locks`). Sequence values come from the memory of the controller, the process that runs
 cluster-wide jobs (`reserves`), and may be cached in each process (`sequence_service`). The hidden row numbers of tables
-without a primary key come from a block that each process reserves (`row_numbers`).
+without a primary key come from a block that each process reserves (`row_numbers`). Table locks also keep the caches of
+replicated tables current (`replicated`).
 
 Descriptors record which ICU library each index needs (`libraries`) and which release's function behavior applies
 (`semantics`), so that all processes agree on both.

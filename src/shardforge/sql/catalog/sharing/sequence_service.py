@@ -110,7 +110,7 @@ class SequenceStore:
         self._server.join(store)
         self._client = SequenceClient(store, peers)
         self._cache = SequenceCache(store.membership, peers.tasks, self._server.reserve_of, self._fetch)
-        self._locks.on_writers_barred = self._cache.invalidate
+        self._locks.on_writers_barred.append(self._cache.invalidate)
         store.services.leaders.sql.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:

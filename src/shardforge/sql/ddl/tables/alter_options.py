@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
 from shardforge.sql.catalog.indexes import Index
@@ -22,9 +22,10 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.row_keys import with_row_key
 from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
 from shardforge.sql.ddl.tablespaces import check_tablespace
-from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, inherited_layout, is_shard_key_type, own_layout
+from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, REPLICATED, inherited_layout, is_shard_key_type, own_layout
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.indexes import is_valid
+from shardforge.versions import ClusterVersion, too_early
 
 
 def _check_shard_column(column: Column) -> None:
@@ -53,6 +54,24 @@ def with_sharding(ddl: Ddl, table: Table, sharding: Sharding) -> Table:
     return with_row_key(ddl, replace(table, sharding=sharding))
 
 
+def with_replication(ddl: Ddl, table: Table, options: dict[str, str]) -> Table:
+    """The descriptor of a table that is replicated if and only if the options say so. Raises: 0A000, 55000."""
+    replicated = options.get("sharding") == REPLICATED
+    if replicated:
+        if table.temporary_session:
+            raise unsupported("a replicated temporary table")
+        if table.partitioning is not None or table.bound is not None:
+            raise replicated_partition_error()
+        if ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
+            raise too_early(f"sharding = '{REPLICATED}'", ClusterVersion.V0_7)
+    return replace(table, replicated=replicated)
+
+
+def replicated_partition_error() -> DatabaseError:
+    """The error for a table that would be both replicated and part of a partition tree."""
+    return unsupported("a replicated partition or partitioned table", hint="Replicate a table without partitions.")
+
+
 def names_layout(command: Node) -> bool:
     """Whether a command is SET or RESET (...) with shard_key or sharding."""
     is_about_options = command["subtype"] in ("AT_SetRelOptions", "AT_ResetRelOptions")
@@ -74,6 +93,8 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
         options = {name: value for name, value in options.items() if name not in LAYOUT_OPTIONS - named}
     new = replace(table, options=kept(options))
     layout = inherited_layout(ddl.catalog, table) if resets else options
+    if named:
+        new = with_replication(ddl, new, layout)
     if named and (sharding := sharding_for(ddl, table, layout)) != table.sharding:
         new = with_sharding(ddl, new, sharding)
         if table.partitioning is None:

@@ -27,7 +27,7 @@ from shardforge.sql.ddl.indexes.statistics import copy_statistics
 from shardforge.sql.ddl.names import checked_name, creation_schema, find_table, strings
 from shardforge.sql.ddl.tables import partitions
 from shardforge.sql.ddl.tables import table_builder as build
-from shardforge.sql.ddl.tables.alter_options import sharding_for, with_sharding
+from shardforge.sql.ddl.tables.alter_options import sharding_for, with_replication, with_sharding
 from shardforge.sql.ddl.tables.default_shard_keys import default_layout
 from shardforge.sql.ddl.tables.definition import (
     ColumnDefinition,
@@ -211,7 +211,7 @@ async def _build(
         layout = options
     elif layout is None:
         layout = default_layout(ddl, schema, table)
-    table = with_sharding(ddl, table, sharding_for(ddl, table, layout))
+    table = with_replication(ddl, with_sharding(ddl, table, sharding_for(ddl, table, layout)), layout)
     for foreign_key in definition.foreign_keys:
         table = await build.add_foreign_key(ddl, table, foreign_key, extras)
     return table, extras

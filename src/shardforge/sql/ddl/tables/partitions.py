@@ -56,6 +56,7 @@ from shardforge.sql.ddl.names import lookup_name, schema_of, strings
 from shardforge.sql.ddl.operator_classes.hash_keys import with_hash_class
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
+from shardforge.sql.ddl.tables.alter_options import replicated_partition_error
 from shardforge.sql.ddl.tables.constant_keys import is_constant
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
 from shardforge.sql.ddl.tables.like import key_like
@@ -328,6 +329,8 @@ def inherited(parent: Table, into: Definition) -> None:
 
 async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound, *, empty: bool) -> None:
     """Make an existing table a partition of `parent`, and give it the parent's definitions."""
+    if partition.replicated:
+        raise replicated_partition_error()
     if partition.partitioning is not None and any(
         ddl.existing_table(oid).referenced_by for oid in lineage(ddl, parent)
     ):

@@ -15,7 +15,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Sharding
 from shardforge.sql.ddl.context import Node
 from shardforge.sql.parse.options import constant_text
-from shardforge.sql.stored.layouts import shard_key_names
+from shardforge.sql.stored.layouts import REPLICATED, shard_key_names
 from shardforge.sql.types.registry import format_type, type_by_oid
 
 _INT_MAX: Final = 2**31 - 1
@@ -182,14 +182,14 @@ def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) 
     """Derive the sharding from the options and the cluster's default strategy. `columns` maps names to ids."""
     shard_key = options.get("shard_key")
     strategy = options.get("sharding")
-    if strategy is not None and strategy not in ("hash", "range"):
+    if strategy is not None and strategy not in ("hash", "range", REPLICATED):
         raise QueryError(
             f'invalid value for enum option "sharding": {strategy}',
             "22023",
-            detail='Valid values are "hash" and "range".',
+            detail='Valid values are "hash", "range", and "replicated".',
         )
     if shard_key is None:
-        return Sharding(strategy or default)
+        return Sharding("range" if strategy == REPLICATED else strategy or default)
     if strategy is not None:
         raise QueryError('"shard_key" and "sharding" cannot be given together', "22023")
     ids = []

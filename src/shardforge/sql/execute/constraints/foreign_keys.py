@@ -7,6 +7,8 @@ If the referenced table has an extended row key, the check first tries to lock t
 (`row_finder`). It never waits for a guess. A row that is missing there, or is held by a transaction that may move it,
 is locked through the global index.
 
+A row of a replicated table needs no lock if this process has cached it. The table's key lock then protects it instead.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 """
 
@@ -18,9 +20,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.errors import QueryError
+from shardforge.ids import INFINITY
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts
 from shardforge.shard.calls.locks import Wish
+from shardforge.sql.catalog.sharing.replicated import CHECKING, key_lock
 from shardforge.sql.execute.constraints.details import current_viewer, key_detail
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
@@ -154,7 +158,7 @@ class _Reference:
             yield from self._lock_request(values, self._tenant_of(row_key), context)
 
     def _lock_request(self, values: Values, tenant: bytes, context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
-        if (parent := self._parent(values, context)) is not None:
+        if (parent := self._parent(values, context)) is not None and not self._is_cached(parent, context):
             if (guess := self._guess(parent, tenant, context)) is not None:
                 yield guess, REFERENCED_ROW
             else:
@@ -167,6 +171,23 @@ class _Reference:
         converted = self._to_target(values)
         keys = self._keys.leaf(converted, context.session)
         return None if keys is None else _Parent(values, keys, keys.key(converted))
+
+    def _is_cached(self, parent: _Parent, context: ExecContext) -> bool:
+        """Whether the cache shows that the referenced row exists, and no other transaction is removing keys."""
+        transaction, session = context.transaction, context.session
+        if not self._target.replicated or transaction is None or transaction.has_changed(parent.key):
+            return False
+        if session.instance.catalog.locks.would_wait(session.lock_owner, key_lock(self._target), CHECKING):
+            return False
+        entry = context.coordinator.replicated.try_entry(parent.key, INFINITY)
+        return entry is not None and entry[1] is not None
+
+    def _try_keep_cached(self, parent: _Parent, context: ExecContext) -> bool:
+        """Keep a cached row from being removed until the transaction ends, without a message (rule C5)."""
+        if not self._is_cached(parent, context):
+            return False
+        session = context.session
+        return session.instance.catalog.locks.try_acquire(session.lock_owner, key_lock(self._target), CHECKING)
 
     def _tenant_of(self, row_key: bytes) -> bytes:
         return b"" if self._tenants is None else self._tenants.of_key(row_key)
@@ -235,7 +256,7 @@ class _Reference:
             parent = self._parent(values, run.exec)
             if parent is None:
                 await self._refuse(values, wanted[values], run)
-            elif not is_kept(run.transaction, parent.key):
+            elif not is_kept(run.transaction, parent.key) and not self._try_keep_cached(parent, run.exec):
                 parents.append(parent)
         count = await self._lock_guessed(parents, wanted, run)
         present = [parent.values for parent in parents[:count]]
@@ -281,6 +302,8 @@ class _Reference:
         if len(run.transaction.locks) >= LOCKS_MIN:
             return False  # `try_lock` cannot escalate many row locks to a span lock
         parent = self._parent(values, run.exec) if self._keys.primary else None
+        if self._target.replicated and parent is not None and self._try_keep_cached(parent, run.exec):
+            return True
         key = parent.key if parent is not None and parent.keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
         return lock is not None and lock.value is not None

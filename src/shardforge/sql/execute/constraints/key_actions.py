@@ -21,6 +21,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.sharing.replicated import REMOVING, key_lock
 from shardforge.sql.execute.constraints.details import current_viewer, key_detail
 from shardforge.sql.execute.constraints.foreign_keys import redefined
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
@@ -84,7 +85,16 @@ class Incoming:
     async def _work(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         current = self if run.redefined is None else self._redefined(run)
         if current is not None:
+            if current._change.table.replicated:
+                await current._exclude_cached_checks(run)
             await (current._refuse if action in "ar" else current._apply_action)(action, lost, run)
+
+    async def _exclude_cached_checks(self, run: Run) -> None:
+        """Wait for the transactions that have checked a foreign key without a row lock, and bar others (rule C6)."""
+        session, transaction, table = run.exec.session, run.transaction, self._change.table
+        locks, timeout_ms = session.instance.catalog.locks, transaction.lock_timeout_ms
+        await locks.acquire(session.lock_owner, key_lock(table), REMOVING, timeout_ms=timeout_ms)
+        transaction.begin_statement()  # the search must see the rows of those transactions
 
     def _redefined(self, run: Run) -> Incoming | None:
         """Return this foreign key as it is after the transaction's own DDL, or None if it was dropped."""

@@ -182,7 +182,8 @@ def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
         return None
     # The planner's row estimate is ignored. A query that turns out large wastes little, and then backs off.
     limited = any(isinstance(node, nodes.Limit) for node in plan_nodes)
-    if any(scan.access.searches for scan in scans) or (not limited and all(scan.access.whole for scan in scans)):
+    is_unbounded = all(scan.access.whole for scan in scans) and not all(scan.table.replicated for scan in scans)
+    if any(scan.access.searches for scan in scans) or (is_unbounded and not limited):
         return None
     if may_wait(plan):
         return None

@@ -4,7 +4,8 @@ For example, `WHERE a.tenant = $1 AND b.tenant = a.tenant` confines a join to on
 `tenant`. The session can then send the whole query to the leader of that prefix (`fastpath/routing/queries.py`).
 
 A join that looks in its outer row's tenant first counts as confined. If it finds no match there, it reads the global
-index, and the leader declines the query unless it leads those shards too.
+index, and the leader declines the query unless it leads those shards too. Replicated tables do not count, because the
+leader has cached them.
 """
 
 from __future__ import annotations
@@ -49,6 +50,9 @@ def confinement_of(plan: nodes.Node) -> Function | None:
     """Return a function from the parameters to the common prefix of all keys that the plan reads, or None."""
     guessed = set(map(id, guessed_sides(plan)))
     scans = [node for node in nodes.all_below(plan) if isinstance(node, nodes.TableScan) and id(node) not in guessed]
+    scans = [scan for scan in scans if not scan.table.replicated]
+    if not scans:
+        return None
     first = scans[0]
     if len(scans) == 1 and first.access.single and first.access.index.primary:
         values = (*[match.expression for match in first.access.equal], *(first.access.shard or ()))

@@ -20,7 +20,7 @@ from datetime import UTC, datetime, timedelta
 from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED
 from shardforge.encoding.keys import commit_key_record
 from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
-from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.catalog.tablelocks import CATALOG, TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit_keys import Committed, KeyRecord, claim, remember
@@ -115,8 +115,9 @@ def _record_key(session: SessionState) -> bytes:
 
 
 def _tables_locked(session: SessionState, min_mode: TableLockMode) -> tuple[int, ...]:
+    """List the locked tables. Pseudo-oids are omitted, because a retry of the transaction need not lock the same."""
     held = session.lock_owner.held
-    return tuple(sorted(t for t, modes in held.items() if modes >= 1 << min_mode))
+    return tuple(sorted(t for t, modes in held.items() if t > CATALOG and modes >= 1 << min_mode))
 
 
 def _check_same(session: SessionState, transaction: Transaction, key: str, found: Committed) -> None:

@@ -63,12 +63,13 @@ def prefers_copy(session: SessionState, shard: Shard, key: bytes) -> bool:
 
 
 def _sees_committed(transaction: Transaction | None, prefix: bytes) -> bool:
-    """Whether the transaction should see exactly the latest committed rows under this prefix."""
+    """Whether the transaction sees exactly the latest committed rows under this prefix and in replicated tables."""
     if transaction is None:
         return True
     if not transaction.sees_newest or len(transaction.writes.values) > WRITES_MAX:
         return False
-    return not any(key.startswith(prefix) for key in transaction.writes.values)
+    replicated = transaction.coordinator.replicated
+    return not any(key.startswith(prefix) or replicated.has(key) for key in transaction.writes.values)
 
 
 class RoutedQuery(ParkedCall):

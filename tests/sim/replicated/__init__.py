@@ -1,0 +1,1 @@
+"""Scenes of replicated tables: the messages that they save, and the races of their caches."""
