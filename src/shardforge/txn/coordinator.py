@@ -114,9 +114,9 @@ class Coordinator:
         self.write_gate = WriteGate()
         self.records = SpentRecords(client)
         self.tasks = Tasks()
-        self.replicated = TableCache(self)
         self._incarnation_bits = 0 if membership is None else membership.incarnation << COUNTER_BITS
         self._counter: int = oracle.last  # a salvaged meta shard may reuse an incarnation number
+        self.replicated = TableCache(self)
 
     def begin(self, isolation: Isolation, *, read_only: bool = False) -> Transaction:
         """Begin a transaction. It costs nothing until it reads, locks or writes."""

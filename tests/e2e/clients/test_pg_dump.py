@@ -237,6 +237,7 @@ SECURITY LABEL FOR shardforge ON SCHEMA app IS 'shard_key=org';
 SECURITY LABEL FOR shardforge ON SCHEMA public IS 'shard_key=org';
 CREATE TABLE app.newer (id int, org int);
 CREATE TABLE app.hashed (org int) WITH (sharding = 'hash');
+CREATE TABLE app.cached (org int) WITH (sharding = 'replicated');
 CREATE TABLE app.renamed (a int, b int, org int) WITH (shard_key = 'b, a');
 ALTER TABLE app.renamed RENAME a TO " it's, ""odd"" ";
 CREATE TABLE app.event (org int, day int, PRIMARY KEY (org, day)) PARTITION BY LIST (day);
@@ -256,10 +257,11 @@ def test_a_dump_reproduces_every_layout(fresh: ServerProcess) -> None:
         split = ["shard", "split", "--shard", shard, "--at", key, "--host", f"127.0.0.1:{fresh.port}"]
         subprocess.run([sys.executable, "-m", "shardforge", *split], capture_output=True, timeout=60, check=True)
     expected = dict.fromkeys(("app.newer", "app.renamed", "app.event", "app.rest", "app.leaf"), 1)
-    expected |= {"app.hashed": 2, "app.older": 3, "older": 3, "app.own": 3}
+    expected |= {"app.hashed": 2, "app.older": 3, "older": 3, "app.own": 3, "app.cached": 3}
     program("psql", fresh.port, "-X", "-v", "ON_ERROR_STOP=1", given=f"{LAYOUTS} CREATE DATABASE again")
     text = dump_of(fresh.port, "shardforge")
     assert text.count("SECURITY LABEL FOR shardforge") == 2
+    assert text.count("WITH (sharding=replicated)") == 1
     program("psql", fresh.port, "-X", "-v", "ON_ERROR_STOP=1", "again", given=text)
     assert dump_of(fresh.port, "again") == text
     for database in ("shardforge", "again"):

@@ -11,6 +11,8 @@ from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.calls.reads import ScanSpans
 from shardforge.sql.catalog.sharing.remote_locks import RELEASE, REQUEST, RemoteLocks
 from shardforge.sql.catalog.sharing.replicated import ReplicatedTables
+from shardforge.sql.ddl.tables.alter_options import set_options
+from shardforge.sql.ddl.tables.alter_table import ROWS_UNDER_THE_LOCK
 from shardforge.sql.execute.constraints.foreign_keys import _Reference
 from shardforge.sql.execute.constraints.key_actions import Incoming
 from shardforge.txn.bulk.streamed import Streamed
@@ -226,6 +228,19 @@ async def a_check_sees_its_own_removal(cluster: Cluster) -> None:
     assert await reader.outcome("BEGIN", REMOVE, SELL) == "23503"
 
 
+async def the_option_is_not_reset_under_a_cached_check(cluster: Cluster) -> None:
+    writer, reader = await clients(cluster)
+    await writer.run(f"INSERT INTO currency SELECT generate_series(4, {ROWS_UNDER_THE_LOCK + 4})")
+    await warm_up(reader)
+    await reader.run("BEGIN", "INSERT INTO sale VALUES (1, 1, 1)")
+    removal = writer.start("ALTER TABLE currency SET (sharding = 'range')", REMOVE)
+    await asyncio.sleep(2)
+    other = await cluster.session(3)
+    await other.run("SET lock_timeout = 100", "INSERT INTO sale VALUES (1, 2, 2)")  # the ALTER blocks nobody
+    await reader.run("COMMIT")
+    assert await removal == "23503"
+
+
 @given_by(play)
 async def test_a_write_that_removes_no_key_waits_for_no_check(cluster: Cluster) -> None:
     writer, reader = await clients(cluster)
@@ -335,6 +350,10 @@ MUTANTS: dict[str, tuple[Scene, tuple[Any, ...]]] = {
     "the search has an old snapshot": (
         a_cascade_finds_the_row_of_a_cached_check,
         (Incoming._exclude_cached_checks, "transaction.begin_statement()", "pass"),
+    ),
+    "the option changes under a weak lock": (
+        the_option_is_not_reset_under_a_cached_check,
+        (set_options, "new.replicated != table.replicated", "False"),
     ),
     "a check ignores own writes": (
         a_check_sees_its_own_removal,

@@ -12,6 +12,8 @@ from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.backfill.final_lock import try_locks, waits_ms
 from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.backfill.row_conversion import copied_columns
 from shardforge.sql.ddl.context import Ddl, Node
@@ -99,6 +101,11 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
         new = with_sharding(ddl, new, sharding)
         if table.partitioning is None:
             return await rewrite(ddl, table, new, copied_columns(table, new))
+    if new.replicated != table.replicated and ddl.admits_writers(table):
+        # The statement has expected an online rewrite. All users of the table must agree on whether it is replicated.
+        for wait_ms in waits_ms():
+            if await try_locks(ddl, [(table, TableLockMode.ACCESS_EXCLUSIVE)], wait_ms):
+                break
     return await ddl.revise(new)
 
 
