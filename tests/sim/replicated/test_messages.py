@@ -16,6 +16,7 @@ QUERIES = {
     "SELECT id FROM currency WHERE id IN (1, 3, 5) ORDER BY id": [(1,), (3,)],
     "SELECT id FROM currency ORDER BY id DESC LIMIT 2": [(3,), (2,)],
     "SELECT id FROM currency WHERE rate > 10": [(2,), (3,)],
+    "SELECT count(*) FROM currency": [(3,)],
     "SELECT sum(rate) FROM currency": [(60,)],
     "SELECT b.code FROM currency a JOIN currency b ON b.id = a.id + 1 WHERE a.code = 'a'": [("b",)],
 }

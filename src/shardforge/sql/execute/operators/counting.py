@@ -50,12 +50,13 @@ class _Count(Staged):
 
 
 def counts_rows(node: nodes.Aggregate) -> bool:
-    """Whether an aggregate computes only the row count of a whole table."""
+    """Whether an aggregate computes only the row count of a whole table, which its stored keys can give."""
     scan = node.input
     return (
         isinstance(scan, nodes.TableScan)
         and scan.access.whole
         and scan.access.index.primary
+        and not scan.table.replicated  # scanning its cache needs no snapshot, unlike counting a replica's keys
         and scan.condition is None
         and not node.keys
         and node.sets is None
