@@ -9,7 +9,7 @@ import pytest
 
 from shardforge.rpc.calls import unpack
 from shardforge.shard.calls.sequences import AskSequences
-from shardforge.sql.catalog.sharing.reserves import Reserve
+from shardforge.sql.catalog.sharing.reserves import SETVALS_KEPT, Reserve
 from shardforge.sql.catalog.sharing.sequence_server import Request, SequenceServer
 from tests.asynchronous import given_by
 from tests.sim.remote.mutants import noticing
@@ -120,9 +120,22 @@ async def a_deposed_controller_does_not_set_the_position(cluster):
     async with reserve_at(cluster[1], "s").busy:
         setting = await waiting(two.start("SELECT setval('s', 100)"))
         await cluster.lead(0, 3)
-        assert (await setting, await three.value(NEXT)) == ("ok", 101)
+        assert await setting == "ok"
+        await three.run(*["SELECT setval('s', 100)"] * SETVALS_KEPT)  # the position forgets the first call
+        assert await three.value(NEXT) == 101
     await asyncio.sleep(0.1)
     assert await three.value("SELECT min(nextval('s')) FROM generate_series(1, 100)") == 102
+
+
+async def a_setval_that_is_retried_at_the_next_controller_counts_once(cluster):
+    one, two, _ = await clients_with_sequence(cluster)
+    answer = cluster.hold(AskSequences, answers=True)
+    setting = two.start("SELECT setval('s', 100)")
+    await answer.caught()
+    assert await one.value(NEXT) == 101
+    await cluster.lead(0, 3)
+    assert await setting == "ok"
+    assert await one.value(NEXT) > 101
 
 
 async def a_dead_process_gets_no_value(cluster):
@@ -156,6 +169,7 @@ async def a_repeated_request_counts_once(cluster):
 
 MUTANTS = {
     a_deposed_controller_does_not_set_the_position: (Reserve.set, "check_current()", "pass"),
+    a_setval_that_is_retried_at_the_next_controller_counts_once: (Reserve.set, "return stored", "pass"),
     a_dead_process_gets_no_value: (SequenceServer._on_call, "raise declared_dead()", "pass"),
     a_repeated_request_counts_once: (SequenceServer._try_serve, "number >= request.number", "False"),
 }

@@ -302,7 +302,7 @@ MUTANTS = {
         "",
     ),
     a_late_setval_does_not_go_back_behind_a_block: (SequenceServer._execute, "return OUTDATED", "pass"),
-    setval_starts_again_at_the_next_controller: (SequenceStore.set, "expected))", "expected)) and None"),
+    setval_starts_again_at_the_next_controller: (SequenceStore.set, "set_by))", "set_by)) and None"),
     a_dead_process_returns_nothing_from_its_cache: (SequenceCache._is_trusted, "self._membership.held()", "True"),
     a_new_incarnation_has_no_cache: (
         SequenceStore.join,

@@ -105,6 +105,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 
     last: int
     called: bool
+    set_by: tuple[tuple[int, int], ...] = ()
+    """The ids of the latest setval calls, by which the next controller recognizes a retry. Release 0.6.0 ignores it."""
 
 
 class Dropped(msgspec.Struct, frozen=True, array_like=True):
@@ -122,6 +124,8 @@ _dropped = msgspec.msgpack.Decoder(Dropped)
 
 def encode(value: Position | int) -> bytes:
     """Encode a sequence position or a counter."""
+    if isinstance(value, Position) and not value.set_by:  # the form of release 0.6.0
+        return _encoder.encode((value.last, value.called))
     return _encoder.encode(value)
 
 

@@ -12,6 +12,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
@@ -20,6 +22,8 @@ from shardforge.txn.internal import transact
 
 CACHE_AHEAD: Final = 32
 RESERVATION_MAX: Final = 4096
+SETVALS_KEPT: Final = 16
+"""The number of setval calls whose ids a position keeps. Only a call that is in flight at a failover needs its id."""
 
 
 def reach(sequence: Sequence, position: codec.Position | None, requested: int) -> tuple[int, int]:
@@ -119,7 +123,7 @@ class Reserve:
             nonlocal first, count, before
             before = _initial_position(sequence) if position is None else position
             first, count = reach(sequence, position, wanted)
-            return codec.Position(first + (count - 1) * sequence.increment, called=True)
+            return codec.Position(first + (count - 1) * sequence.increment, called=True, set_by=before.set_by)
 
         self._end = (await update_position(self._coordinator, sequence.storage_id, advance)).last
         if first != self.next or not before.called or self._origin is None:
@@ -132,15 +136,18 @@ class Reserve:
             self.next, self.count = first, self.count + count
 
     async def set(self, sequence: Sequence, position: codec.Position, check_current: Callable[[], None]) -> None:
-        """Restart the sequence from a position.
+        """Restart the sequence from a position, unless the call in its `set_by` has already done so.
 
         `check_current` raises if another reserve may have replaced this one. It runs under the lock of the position's
         row, so a former controller cannot move the position back behind its successor's reservations.
         """
 
-        def restart(_: codec.Position | None) -> codec.Position:
+        def restart(stored: codec.Position | None) -> codec.Position:
             check_current()
-            return position
+            stored = stored or _initial_position(sequence)
+            if any(call in stored.set_by for call in position.set_by):
+                return stored
+            return replace(position, set_by=(stored.set_by + position.set_by)[-SETVALS_KEPT:])
 
         self._origin = None
         self.count, self._end, self._batch_size = 0, None, CACHE_AHEAD

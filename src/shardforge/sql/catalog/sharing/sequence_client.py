@@ -51,6 +51,13 @@ class SequenceClient:
         self._due: list[int] = []
         """The storage numbers of the queues that have no request in flight."""
         self._numbers = count(1)
+        self._set_ids = count(peers.clock.wall_us())  # a restored position may have ids from another cluster
+
+    def new_set_id(self) -> tuple[tuple[int, int], ...]:
+        """The `Request.set_by` for a setval call."""
+        if not self._client.host.gate.allows(AskSequences.since):
+            return ()
+        return ((self._peers.membership.incarnation, next(self._set_ids)),)
 
     def send(self, request: Request) -> asyncio.Future[Result]:
         """Queue a request. An allocation may get fewer values than it asks for, but gets at least one."""

@@ -4,7 +4,8 @@ The controller is the one process that holds the meta shard's lease. It keeps a 
 of them when its term ends. A request that can be answered from a reserve needs no task.
 
 A process numbers its requests, and has at most one in flight per sequence. A reserve remembers each process's last
-result, so a retried request takes effect only once.
+result, so a retried request takes effect only once. After a failover, a retried allocation leaves a gap, and a retried
+SET is recognized by the id that it has stored.
 """
 
 from __future__ import annotations
@@ -55,8 +56,10 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     value: int
     count: int
     """The number of values to allocate or give back. For SET it holds `is_called`."""
-    expected: Position | None = None
-    """If given, a SET takes effect only while the sequence is at this position."""
+    expected: Result | None = None
+    """If given, a SET takes effect only while POSITION would have this result."""
+    set_by: tuple[tuple[int, int], ...] = ()
+    """The id of a SET, if the cluster version allows it to be stored (`Position.set_by`)."""
 
 
 SEQUENCE: Final = Method("catalog.sequence", Request, tuple[int, int], seconds=CALL_SECONDS)
@@ -159,13 +162,17 @@ class SequenceServer:
         if request.action is Action.ALLOCATE:
             return await reserve.allocate(sequence, request.count)
         if request.action is Action.POSITION:
-            position = await reserve.position(sequence)
-            return position.last, int(position.called)
+            return await _position_of(reserve, sequence)
         if request.action is Action.GIVE_BACK:
             reserve.give_back(sequence, request.value, request.count)
             return DONE
-        if request.expected is not None and request.expected != await reserve.position(sequence):
+        if request.expected is not None and request.expected != await _position_of(reserve, sequence):
             return OUTDATED
-        target = Position(request.value, bool(request.count))
+        target = Position(request.value, bool(request.count), request.set_by)
         await reserve.set(sequence, target, partial(self._check_current, reserve, sequence))
         return DONE
+
+
+async def _position_of(reserve: Reserve, sequence: Sequence) -> Result:
+    position = await reserve.position(sequence)
+    return position.last, int(position.called)

@@ -240,10 +240,11 @@ class SequenceStore:
         self._return_all_spares(sequence)
         if self._cache is not None:  # the session may have filled a block since it got the lock
             self._cache.invalidate(sequence.id)
+        set_by = () if self._client is None or sequence.temporary_session else self._client.new_set_id()
         result: Result = OUTDATED
         while result == OUTDATED:
-            expected = await self.position(sequence) if may_be_cached(sequence) else None
-            result = await self._ask(Request(0, sequence, Action.SET, value, int(called), expected))
+            expected = await self._ask(Request(0, sequence, Action.POSITION, 0, 0)) if may_be_cached(sequence) else None
+            result = await self._ask(Request(0, sequence, Action.SET, value, int(called), expected, set_by))
 
     async def position(self, sequence: Sequence) -> codec.Position:
         """The position that `SELECT last_value, is_called` shows.
