@@ -276,7 +276,7 @@ async def the_next_controller_starts_above_all_blocks(cluster):
     assert len(set(values)) == 753
 
 
-_HOOK = "self.on_writers_barred(table)"
+_HOOK = "self._report_barred(table)"
 _KEPT = 'vars(store.services.client).setdefault("blocks", self._cache.blocks)'
 MUTANTS = {
     setval_empties_every_cache: (TableLocks.grant, _HOOK, "pass"),
@@ -306,8 +306,8 @@ MUTANTS = {
     a_dead_process_returns_nothing_from_its_cache: (SequenceCache._is_trusted, "self._membership.held()", "True"),
     a_new_incarnation_has_no_cache: (
         SequenceStore.join,
-        "self._cache.invalidate",
-        f"self._cache.invalidate; self._cache.blocks = {_KEPT}",
+        "self._cache.invalidate)",
+        f"self._cache.invalidate); self._cache.blocks = {_KEPT}",
     ),
     caches_are_empty_if_setval_s_process_dies_before_it_answers: (TableLocks.grant, _HOOK, "pass"),
     the_next_controller_starts_above_all_blocks: (
