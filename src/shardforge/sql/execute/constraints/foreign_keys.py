@@ -183,7 +183,10 @@ class _Reference:
         return entry is not None and entry[1] is not None
 
     def _try_keep_cached(self, parent: _Parent, context: ExecContext) -> bool:
-        """Keep a cached row from being removed until the transaction ends, without a message (rule C5)."""
+        """Keep a cached row from being removed until the transaction ends, without a message (rule C5).
+
+        Nothing may yield between reading the cache and taking the lock, or a whole removal could pass in between.
+        """
         if not self._is_cached(parent, context):
             return False
         session = context.session
