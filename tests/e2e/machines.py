@@ -17,10 +17,10 @@ from tests.e2e.waiting import SECONDS_MAX, until
 Client = psycopg.Connection[tuple[object, ...]]
 
 
-def processes(machine: ServerProcess) -> dict[int, int]:
-    """The process ids, by the processes' numbers."""
+def processes(machine: ServerProcess, parent: int = 0) -> dict[int, int]:
+    """The process ids of the children of the machine's command, or of `parent`, by the processes' numbers."""
     assert machine.process is not None
-    parent = machine.process.pid
+    parent = parent or machine.process.pid
     found = {}
     for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
         with contextlib.suppress(OSError, IndexError):

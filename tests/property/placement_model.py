@@ -156,7 +156,9 @@ class Model:
         present = frozenset(n for n, m in self.members.items() if m.state != LEFT)
         down = present & self.dead
         silent = present & (self.dead | self.silent)
-        return View(self.members.values(), LivenessSnapshot(present - silent, silent, down), self.factor)
+        voters = self.shards[META_SHARD].members.voters if self.shards else ()
+        sight = LivenessSnapshot(present - silent, silent, down)
+        return View(self.members.values(), sight, self.factor, meta_voters=voters)
 
     def round(self, *, balancing: bool = True) -> Plan:
         """One plan, and what comes of it."""

@@ -7,12 +7,13 @@ Source: PostgreSQL's manual, "Parameter Key Words" and "SSL Client File Usage".
 
 from __future__ import annotations
 
-import ctypes
 import os
 import stat
 import sys
 from pathlib import Path
 from typing import IO, Final
+
+from shardforge.storage.private_files import create_in_memory
 
 _FILES: Final = {
     "passfile": ("PGPASSFILE", "~/.pgpass"),
@@ -23,7 +24,6 @@ _FILES: Final = {
 }
 """Each parameter with its environment variable and its default."""
 FILE_BYTES_MAX: Final = 64 << 20
-_MFD_CLOEXEC: Final = 1
 
 
 class LibpqFiles:
@@ -52,7 +52,7 @@ class LibpqFiles:
             return ""
         if len(content) == FILE_BYTES_MAX or not stat.S_ISREG(status.st_mode) or sys.platform != "linux":
             return ""
-        copy = _file_in_memory(name)
+        copy = os.fdopen(create_in_memory(name), "wb")
         self._copies.append(copy)
         copy.write(content)
         copy.flush()
@@ -71,14 +71,6 @@ class LibpqFiles:
         """Free the copies."""
         for copy in self._copies:
             copy.close()
-
-
-def _file_in_memory(name: str) -> IO[bytes]:
-    """Call memfd_create through ctypes, because portable Python builds such as conda-forge's lack `os.memfd_create`."""
-    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return os.fdopen(descriptor, "wb")
 
 
 def _paths(parameters: dict[str, str]) -> dict[str, str]:

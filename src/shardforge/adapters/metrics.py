@@ -198,9 +198,14 @@ class Exposition:
         node: Callable[[], int],
         host: str,
         others: Callable[[], Mapping[int, int]] | None,
+        has_others: Callable[[], bool] = lambda: True,
     ) -> None:
-        """If this `node` reports for the whole machine, `others` returns the metrics ports of the other processes."""
-        self._registry = own = _registry(telemetry, store)
+        """If this `node` reports for the whole machine, `others` returns the metrics ports of the other processes.
+
+        While `has_others` is false, the metrics are those of a single process, without the label `node`.
+        """
+        self._own = self._registry = own = _registry(telemetry, store)
+        self._has_others = has_others
         if others is not None:
             self._registry = CollectorRegistry()
             self._registry.register(MachineCollector(own, node, host, others))
@@ -208,5 +213,6 @@ class Exposition:
     def render(self, accepted: str, names: Sequence[str]) -> tuple[bytes, str]:
         """Return the encoded metrics, restricted to `names` if given, and their content type. Blocks."""
         encode, content_type = choose_encoder(accepted)
-        registry: Any = self._registry.restricted_registry(names) if names else self._registry
+        whole = self._registry if self._has_others() else self._own
+        registry: Any = whole.restricted_registry(names) if names else whole
         return encode(registry), content_type

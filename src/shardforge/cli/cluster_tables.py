@@ -17,6 +17,7 @@ LISTED_MAX = 20
 SPANS_LISTED = 3
 SIMILAR_MAX = 3
 """If more replicas of one node than this have the same kind of problem, they are summarized in one row."""
+_ROLES = {"observer": "observer", "reserved": "reserved", "stand_in": "stand-in"}
 
 
 def whole(document: dict[str, Any]) -> list[Table]:
@@ -39,7 +40,7 @@ def summary(found: dict[str, Any]) -> Table:
     table.add_row("cluster", f"{found['cluster']} ({found['cluster_id']})")
     table.add_row("version", _version(found))
     table.add_row("controller", "none (read-only)" if controller_node is None else f"node {controller_node}")
-    for row in _role(found):
+    for row in (*_role(found), *_reservations(found)):
         table.add_row(*row)
     table.add_row("under-replicated shards", str(found["under_replicated_shards"]))
     table.add_row("unavailable shards", str(found["unavailable_shards"]))
@@ -82,6 +83,20 @@ def _role(document: dict[str, Any]) -> list[tuple[str, str]]:
     if standby["failing"]:
         rows.append(("replication error", standby["error"] or "only superusers can see the error"))
     return rows
+
+
+def _reservations(document: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the summary rows about reserved processes and their stand-ins."""
+    meanings = (
+        ("reserved", "reserved", "kept free of clients and data, because many processes may wait for timestamps there"),
+        ("stand_in", "stand-ins", "started automatically, to do the work of a reserved process on the same machine"),
+        ("lacks_stand_in", "no stand-in yet", "if this lasts, the machine's log says why"),
+    )
+    return [
+        (title, f"{'node' if len(ids) == 1 else 'nodes'} {', '.join(ids)}: {meaning}")
+        for key, title, meaning in meanings
+        if (ids := [str(node["id"]) for node in document["nodes"] if node.get(key)])
+    ]
 
 
 def _backups(backups: dict[str, Any] | None) -> list[tuple[str, str]]:
@@ -129,7 +144,7 @@ def nodes(found: dict[str, Any]) -> Table:
             node["address"],
             node["version"] or "-",
             _state(node),
-            "observer" if node.get("observer") else "voter",
+            next((name for key, name in _ROLES.items() if node.get(key)), "voter"),
             _yes_no(node["alive"]),
             _yes_no(node["serving"]),
             str(node["replicas"]),

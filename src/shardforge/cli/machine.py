@@ -4,7 +4,7 @@ The supervisor opens the listening sockets, forks the node processes, and restar
 stores no data. The first process accepts the clients and hands them to the others, over socket pairs (*links*) that the
 supervisor creates. Clients that connect while the first process restarts wait in the socket's accept queue.
 
-Each process has a control socket to the supervisor, its *line* (see `process` for the messages). Shutdown has three
+Each process has a control socket to the supervisor, its *line* (see `line` for the messages). Shutdown has three
 steps: LINGER makes the processes report that they are unready, DRAIN makes them disconnect their clients, and SIGTERM
 stops them.
 
@@ -13,7 +13,8 @@ supervisor has no event loop. Its only threads write its messages and read its c
 in the child.
 
 A process is started for every existing process directory, even beyond N, because the directory may hold the only
-replica of a shard. Such a *surplus* process gets no clients, moves its replicas away, and leaves the cluster.
+replica of a shard. Such a *surplus* process gets no clients, moves its replicas away, and leaves the cluster. The
+exception is a stand-in, whose parent is the first process (`stand_in.py`).
 """
 
 from __future__ import annotations
@@ -27,20 +28,21 @@ import signal
 import socket
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from math import inf
 from pathlib import Path
 
 from shardforge.adapters.log_writer import drain_all
 from shardforge.adapters.logs import console
+from shardforge.cli.line import DRAIN, EXIT_FAILED, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY
 from shardforge.cli.output import EXIT_SUPERSEDED
-from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, run_process
+from shardforge.cli.process import run_process
 from shardforge.cli.serve import CONFIGURATION, Launch
 from shardforge.cluster.processes import Restarts, addresses_of_first, divided, settings_of
 from shardforge.config import Config, split_address
 from shardforge.config.live import reloaded
 from shardforge.errors import DatabaseError, NetworkError
-from shardforge.ids import NodeId
+from shardforge.ids import STAND_IN, NodeId
 from shardforge.node.node import DRAIN_SECONDS
 from shardforge.server.listener import listening_at
 from shardforge.server.siblings import Siblings
@@ -52,7 +54,6 @@ from shardforge.storage.side_files import read_side_file_now
 PORTS_MAX = 100
 """The number of ports to try for each additional process."""
 PORT_MAX = 65535
-EXIT_FAILED = 1
 EXIT_SIGNALLED = 128
 """Added to the signal number, as a shell does. The number alone could be mistaken for `EXIT_LEFT`."""
 STOP_SECONDS = DRAIN_SECONDS + 2
@@ -130,8 +131,7 @@ class Process:
             for sock in (ours, *(other.line for other in others), *(s for other in others for s in other.sockets)):
                 if sock is not None and sock not in self.sockets:
                     sock.close()  # otherwise children would not detect the parent's exit
-            with contextlib.suppress(OSError):  # on failure, the process just keeps its name
-                Path("/proc/self/comm").write_text(f"shardforge {self.number}", encoding="ascii")
+            name_process(self.number)
             code = run_process(self.config, launch, seeds, self.sockets, machine, self.siblings, theirs)
         except BaseException:  # noqa: BLE001  # must not unwind into the parent's frames
             traceback.print_exc()
@@ -186,8 +186,8 @@ class Machine:
         config = divided(config, count)
         path = Path(config.cluster.data_directory)
         folders = additional_folders(path)
-        numbers = sorted({*range(2, count + 1), *folders})
-        shared = Siblings.for_each_of(len(numbers) + 1)
+        numbers = sorted({*range(2, count + 1), *folders} - {STAND_IN})
+        *shared, _stand_in = Siblings.for_each_of(len(numbers) + 2)
         host, _ = split_address(config.cluster.bind_address)
         port = first_port = sockets[0].getsockname()[1]
         self._launch = launch
@@ -196,11 +196,11 @@ class Machine:
         self._first = Process(1, config, sockets, shared[0])
         self._others: list[Process] = []
         for number, siblings in zip(numbers, shared[1:], strict=True):
-            sockets = _next_listening(host, port + 1, number)
+            sockets = next_listening(host, port + 1, number)
             port = sockets[0].getsockname()[1]
             self._others.append(Process(number, settings_of(config, number, port, first_port), sockets, siblings))
         self._all = [self._first, *self._others]
-        self._node = _node_in(path)
+        self._node = node_in(path)
         """The node id of the first process, or 0 if it is not yet known."""
         self._deferred = [other for other in self._others if not (self._node and other.number in folders)]
         """New processes, which start only once the first process is serving, because they join the cluster through it.
@@ -365,7 +365,13 @@ class Machine:
             log.error("process %d ended (%s). Restarting it in %.1f s", process.number, why, process.schedule_restart())
 
 
-def _node_in(path: Path) -> NodeId:
+def name_process(number: int) -> None:
+    """Show this process's number in `ps` and `top`."""
+    with contextlib.suppress(OSError):  # on failure, the process just keeps its name
+        Path("/proc/self/comm").write_text(f"shardforge {number}", encoding="ascii")
+
+
+def node_in(path: Path) -> NodeId:
     """Return a data directory's node id, or 0 if it is new or its identity needs repair. Raises StorageError."""
     try:
         known = DataDirectory.known(path)
@@ -374,10 +380,10 @@ def _node_in(path: Path) -> NodeId:
     return NodeId(0 if known is None else known.node_id)
 
 
-def _next_listening(host: str, port: int, number: int) -> list[socket.socket]:
-    """Listen on the first free port at or above `port`. Raises NetworkError."""
-    last = min(port + PORTS_MAX, PORT_MAX)
-    for one in range(port, last):
+def next_listening(host: str, port: int, number: int, avoided: Collection[int] = ()) -> list[socket.socket]:
+    """Listen on the first free port at or above `port` that is not `avoided`. Raises NetworkError."""
+    last = min(port + PORTS_MAX + len(avoided), PORT_MAX)
+    for one in [one for one in range(port, last) if one not in avoided]:
         try:
             return listening_at(host, one)
         except NetworkError as error:

@@ -29,6 +29,7 @@ from shardforge.config import Config, ConfigError, entries, load, split_address
 from shardforge.config.loading import first_password
 from shardforge.config.values import with_port
 from shardforge.errors import DatabaseError
+from shardforge.ids import STAND_IN
 from shardforge.storage.private_files import UMASK
 from shardforge.telemetry.counters import COMPILED
 
@@ -98,7 +99,7 @@ def start(
         ("monitoring", "metrics_port"): metrics_port,
         ("cluster", "processes"): processes,
     }
-    source = partial(load, config, os.environ, {name: value for name, value in flags.items() if value is not None})
+    source = partial(load, config, dict(os.environ), {name: flag for name, flag in flags.items() if flag is not None})
     # Imported lazily to keep other commands fast.
     from shardforge.adapters.standard_streams import queued_standard_streams
 
@@ -131,21 +132,20 @@ def _serve(settings: Config, source: Callable[[], Config]) -> bool:
     since = None if settings.cluster.bind_address.endswith(":0") else SystemClock().monotonic_ns() / 1e9
     from shardforge.storage.process_folders import additional_folders
 
-    had_more = settings.storage.engine != "memory" and additional_folders(Path(settings.cluster.data_directory))
-    if settings.cluster.processes_used > 1 or had_more:
+    folders = {} if settings.storage.engine == "memory" else additional_folders(Path(settings.cluster.data_directory))
+    if settings.cluster.processes_used > 1 or folders.keys() - {STAND_IN}:
+        from shardforge.cli.line import EXIT_LEFT
         from shardforge.cli.machine import supervise_processes
-        from shardforge.cli.process import EXIT_LEFT
 
         code = supervise_processes(settings, source, sockets, since)
         if code not in (0, EXIT_LEFT):
             raise typer.Exit(code)
         return code == EXIT_LEFT
-    from shardforge.cli.serve import Launch, serve
-    from shardforge.node import Node
+    from shardforge.cli.serve import Launch, serve_alone
     from shardforge.node.membership.record import SupersededError
 
     try:
-        return serve(settings, partial(Node, environment=Launch(source, since).environment(sockets)))
+        return serve_alone(settings, Launch(source, since), sockets)
     except SupersededError as error:
         fail(error, EXIT_SUPERSEDED)
 

@@ -1,4 +1,4 @@
-"""Runs one child process of `shardforge start --processes N`, forked by the supervisor in `machine.py`.
+"""Runs one child process: one that the supervisor in `machine.py` has forked, or a stand-in (`stand_in.py`).
 
 The child is an ordinary node. It communicates with its parent over a *line*, which is a Unix socket pair. If the line
 closes, the parent has exited, and the child exits immediately as if it had crashed.
@@ -14,46 +14,23 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from struct import Struct
 
+from shardforge.cli.distributor import client_load
+from shardforge.cli.line import DRAIN, EXIT_LEFT, EXIT_ORPHANED, EXITED, LINGER, MESSAGE, READY
 from shardforge.cli.output import EXIT_SUPERSEDED, EXIT_UNUSABLE, explain
 from shardforge.cli.serve import Launch, serve
-from shardforge.cluster.reserving import LARGE_MACHINE
+from shardforge.cli.stand_in import StandIn
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.membership.record import SupersededError
 from shardforge.node.node import DRAIN_SECONDS, Node
 from shardforge.scheduler.waiting import Tasks
-from shardforge.server.handover import FULL_LEADER, NO_ROOM, Intake, Links
+from shardforge.server.handover import Intake
 from shardforge.server.siblings import Siblings
 from shardforge.storage.process_folders import is_foreign, number_of, retire
 
-MESSAGE = Struct("!cQ")
-"""A message on the line: one of the kinds below, and a number."""
-READY = b"r"
-"""To the parent: this process is serving. The number is its node id."""
-LINK = b"l"
-"""From the parent: carries a socket connected to another process."""
-EXITED = b"x"
-"""From the parent: a sibling process has exited. The number is its incarnation, which identifies that run of it."""
-LINGER = b"u"
-"""From the parent: keep serving, but report unready for a while (`Node.linger`).
-
-To the parent: the number is the maximum seconds that this will take, or 0 when it is done.
-"""
-DRAIN = b"d"
-"""From the parent: disconnect the clients but keep serving shards. To the parent: the clients are gone."""
-
-EXIT_LEFT = 10
-"""The exit code of a node that has left its cluster."""
-EXIT_ORPHANED = 11
 RETRY_SECONDS = 0.5
-GATHER_SECONDS = 2.0
-"""How long the first process holds new clients while the other processes start.
-
-Without this delay, all connections of an application's pool would end up on the first process.
-"""
 
 log = logging.getLogger("shardforge.machine")
 
@@ -75,8 +52,10 @@ def run_process(
     listeners: list[Callable[..., object]] = []
     threading.Thread(target=_watch, args=(line, listeners), name="parent", daemon=True).start()
 
+    stand_in: StandIn | None = None
+
     def ready(node: Node) -> None:
-        child = Child(node, line)
+        child = Child(node, line, stand_in)
         loop = asyncio.get_running_loop()
         listeners.append(lambda *message: loop.call_soon_threadsafe(child.hear, *message))
         if machine is not None:
@@ -86,13 +65,14 @@ def run_process(
         line.sendall(MESSAGE.pack(READY, node.id))
 
     try:
-        if machine is not None and is_foreign(folder):
+        if machine is None:
+            stand_in = StandIn(config, launch.read_config, sockets[0].getsockname()[1], siblings)
+        elif is_foreign(folder):
             _retire(folder)
-        environment = launch.environment(
-            sockets, siblings, hands_on=machine is None and config.cluster.processes_used > 1
-        )
+        hands_on = stand_in is not None and (stand_in.has_folder or config.cluster.processes_used > 1)
+        environment = launch.environment(sockets, siblings, hands_on=hands_on)
         make = partial(Node, environment=environment, seeds=seeds, machine=machine)
-        has_left = serve(config, make, ready)
+        has_left = serve(config, make, ready, stand_in)
     except DatabaseError as error:
         explain(error)
         return EXIT_SUPERSEDED if isinstance(error, SupersededError) else EXIT_UNUSABLE
@@ -110,23 +90,22 @@ def _retire(folder: Path) -> None:
 class Child:
     """Handles the parent's messages on the node's event loop."""
 
-    def __init__(self, node: Node, line: socket.socket) -> None:
+    def __init__(self, node: Node, line: socket.socket, stand_in: StandIn | None) -> None:
+        """Only a machine's first process has a `stand_in`."""
         assert node.server.listener is not None, "started"
         self._node = node
         self._server = node.server
         self._listener = node.server.listener
         self._line = line
-        self._links = Links(self._clients, self._is_reserved)
-        self._links.on_report = self._release_clients
+        self._stand_ins = [] if stand_in is None else [stand_in]
+        self._distributor = None if stand_in is None else stand_in.attach(node)
         self._intake: Intake | None = None
         self._tasks = Tasks()
-        if self._listener.holds_clients:
-            asyncio.get_running_loop().call_later(GATHER_SECONDS, self._listener.release_clients)
 
     def hear(self, kind: bytes, number: int, descriptors: Sequence[int]) -> None:
         """Handle one message from the parent."""
         if kind == EXITED:
-            _ = self._tasks.spawn(self._report_exit(number))
+            _ = self._tasks.spawn(self._node.report_exit(number))
         elif kind == LINGER:
             _ = self._tasks.spawn(self._linger())
         elif kind == DRAIN:
@@ -138,50 +117,24 @@ class Child:
         """Ask the cluster to move this node's replicas away and remove it."""
         _ = self._tasks.spawn(self._leave())
 
-    def _clients(self) -> int:
-        if self._node.sessions.refusal():
-            return NO_ROOM
-        return self._server.client_count() + (FULL_LEADER if self._node.host.turns.gathers_most else 0)
-
-    def _is_reserved(self) -> bool:
-        """Whether the machine has enough processes to keep clients off this one, on which all others wait for
-        snapshots.
-        """
-        return self._node.config.cluster.processes_used >= LARGE_MACHINE
-
     def _add_link(self, link: socket.socket) -> None:
-        listener = self._listener
         link.set_inheritable(False)
-        if self._node.machine is not None:
-            self._intake = Intake(link, listener.take, self._clients)
+        if self._distributor is None:
+            self._intake = Intake(link, self._listener.take, partial(client_load, self._node))
         else:
-            listener.hand_on = self._links.hand_on
-            self._links.add(link)
-
-    def _release_clients(self) -> None:
-        """Release the held clients once all processes have reported their client counts.
-
-        The counts matter if only this process restarted, because the others then have many clients.
-        """
-        if len(self._links) + 1 >= self._node.config.cluster.processes_used:
-            self._listener.release_clients()
-
-    async def _report_exit(self, incarnation: int) -> None:
-        try:
-            await self._node.services.oracle.report_exit(incarnation)
-        except DatabaseError as error:  # the controller will detect the exit a little later
-            log.debug("could not report the exit of a process: %s", error)
+            self._distributor.add(link)
 
     async def _linger(self) -> None:
         cluster = self._node.live.now.cluster
         self._line.sendall(MESSAGE.pack(LINGER, int(cluster.unready_sec + cluster.drain_sec) + 2))
-        await self._node.linger()
+        await asyncio.gather(self._node.linger(), *(one.linger() for one in self._stand_ins))
         self._line.sendall(MESSAGE.pack(LINGER, 0))
 
     async def _drain(self) -> None:
         if self._intake is not None:
             self._intake.close()
-        await self._server.dismiss_clients(DRAIN_SECONDS)  # the other processes may still need this one's shards
+        # The other processes may still need this one's shards.
+        await asyncio.gather(self._server.dismiss_clients(DRAIN_SECONDS), *(one.drain() for one in self._stand_ins))
         self._line.sendall(MESSAGE.pack(DRAIN, 0))
 
     async def _leave(self) -> None:

@@ -24,6 +24,7 @@ from shardforge.adapters.files import raise_open_file_limit
 from shardforge.adapters.logs import start_early_logging
 from shardforge.adapters.long_turns import LongTurns
 from shardforge.adapters.recursion import allow_deep_statements
+from shardforge.cli.stand_in import StandIn
 from shardforge.config import Config, join_address
 from shardforge.config.values import is_wildcard
 from shardforge.node import Environment, Node
@@ -66,10 +67,24 @@ class Launch(NamedTuple):
         )
 
 
-def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node], None] = lambda node: None) -> bool:
+def serve_alone(config: Config, launch: Launch, sockets: Sequence[socket.socket]) -> bool:
+    """Run a machine that has a single process, and so no supervisor. See `serve`."""
+    if config.storage.engine == "memory":
+        return serve(config, partial(Node, environment=launch.environment(sockets)), lambda _node: None, None)
+    # Without pages, because publishing timestamps and replicas would slow down every node that never has a stand-in.
+    siblings, _ = Siblings.for_each_of(2, with_pages=False)
+    stand_in = StandIn(config, launch.read_config, sockets[0].getsockname()[1], siblings)
+    environment = launch.environment(sockets, siblings, hands_on=stand_in.has_folder)
+    return serve(config, partial(Node, environment=environment), stand_in.attach, stand_in)
+
+
+def serve(
+    config: Config, make: Callable[[Config], Node], ready: Callable[[Node], object], stand_in: StandIn | None
+) -> bool:
     """Create a node and run it until SIGINT, SIGTERM or its removal. Returns whether it left the cluster.
 
-    `ready` is called once, when the node has started. Raises DatabaseError.
+    `ready` is called once, when the node has started. A `stand_in` starts and stops with the node.
+    Raises DatabaseError.
     """
     start_early_logging()
     if limits.CHOICE:
@@ -88,7 +103,7 @@ def serve(config: Config, make: Callable[[Config], Node], ready: Callable[[Node]
     # that wait. The interval must therefore be shorter than a slice.
     sys.setswitchinterval(SLICE_SECONDS / 2)
     with Alarm(scheduler), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_serve(lambda: make(config), ready))
+        return runner.run(_serve(lambda: make(config), ready, stand_in))
 
 
 def say_why_slow() -> None:
@@ -100,13 +115,15 @@ def say_why_slow() -> None:
         log.info("%s, because it was installed as source", slow)
 
 
-async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> bool:
+async def _serve(make: Callable[[], Node], ready: Callable[[Node], object], stand_in: StandIn | None) -> bool:
     keep_collections_short()
     node, stopping, tasks = make(), asyncio.Event(), Tasks()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
-    loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(node.reload(), name="reload"))
+    loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(_reload(node, stand_in), name="reload"))
+    if stand_in is not None:
+        stand_in.start(node)
     stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")  # noqa: TID251
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)
@@ -136,12 +153,20 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     has_left = not stopped.done()
     dismissed.cancel()
     tasks.cancel()
+    if stand_in is not None:
+        await stand_in.stop()
     await node.stop()
     if not has_left or dismissed.result() is not None:
         return False
     if node.machine is None:
         typer.echo(f"Node {node.id} has left the cluster. Its data directory is no longer needed.")
     return True
+
+
+async def _reload(node: Node, stand_in: StandIn | None) -> None:
+    if stand_in is not None:
+        stand_in.reload()
+    await node.reload()
 
 
 def _plans(node: Node) -> int:

@@ -20,6 +20,7 @@ from shardforge.cluster.events import Event
 from shardforge.cluster.health import DAMAGED, QUARANTINED
 from shardforge.cluster.links import Link, describe_faults
 from shardforge.cluster.members import ACTIVE, DRAINING, Member, machine_count, odd
+from shardforge.cluster.reserving import Reservations
 from shardforge.cluster.sickness import Symptom
 from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
@@ -106,6 +107,7 @@ def document(
     links: Mapping[Link, bool] | None = None,
     backups: Mapping[str, Any] | None = None,
     notes: Iterable[Note] = (),
+    reservations: Reservations | None = None,
 ) -> dict[str, Any]:
     """Build the status document. `links` maps each troubled link to whether it is cut now, or only was recently."""
     links = links or {}
@@ -121,7 +123,7 @@ def document(
         "read_only": controller_node is None,
         "replication_factor": factor,
         "copies_wanted": wanted,
-        "nodes": [_node(node) for node in nodes],
+        "nodes": [_node(node) | _reservation(node.member, nodes, reservations or Reservations()) for node in nodes],
         "shards": described,
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
@@ -222,6 +224,15 @@ def _node(node: NodeStatus) -> dict[str, Any]:
         "locality": member.locality,
         "machine": member.machine or member.id,
         "jobs": None if node.jobs is None else [asdict(job) for job in node.jobs],
+    }
+
+
+def _reservation(member: Member, nodes: Sequence[NodeStatus], reservations: Reservations) -> dict[str, bool]:
+    stand_ins = (node.member for node in nodes if node.member.id in reservations.stand_ins)
+    return {
+        "reserved": member.id in reservations.reserved,
+        "stand_in": member.is_stand_in or member.id in reservations.stand_ins,
+        "lacks_stand_in": member.id in reservations.hosts and all(one.machine != member.id for one in stand_ins),
     }
 
 

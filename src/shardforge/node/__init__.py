@@ -8,7 +8,7 @@ is one period of a node's membership on the roster.
     joining and membership   membership/  keyring
     duties of every node     agent  reports  shard_leaders  admin  public  metrics  space
     serving clients          lifecycle (starts and ends incarnations)  incarnation (their components)  stale_reads
-    shutdown                 leadership
+    shutdown                 leadership  retirement (of a stand-in)
     the cluster controller   controller/
     requests about tenants   tenants/
     after data loss          recovery  unreadable

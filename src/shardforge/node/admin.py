@@ -309,6 +309,7 @@ class Operations:
             watch.links.faults(),
             backups=self._lifecycle.backup_status(),
             notes=notes,
+            reservations=self._peering.book.reservations,
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:

@@ -12,9 +12,8 @@ from shardforge.telemetry.counters import Labelled
 def budget_of(config: Config) -> Budget:
     """Create the budget of a process. Each incarnation registers its own consumers."""
     config = apportioned(config)
-    limit, storage = config.cluster.memory, config.storage
-    budget = Budget(limit)
-    budget.users["program"] = lambda: overhead_of(limit)
+    budget, storage = Budget(config.cluster.memory), config.storage
+    budget.users["program"] = lambda: overhead_of(budget.limit)
     budget.users["caches"] = lambda: storage.block_cache_size + storage.write_buffer_size
     return budget
 

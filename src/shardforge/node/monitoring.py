@@ -39,7 +39,7 @@ class Monitoring:
     def __init__(self, node: Node, siblings: Siblings | None) -> None:
         self.site: Site | None = None
         self._node = node
-        self._siblings = siblings if node.config.cluster.processes_used > 1 else None
+        self._siblings = siblings
         self._tasks = Tasks()
         self._stop_tracing: Callable[[], None] = lambda: None
 
@@ -58,7 +58,7 @@ class Monitoring:
 
         others = siblings.metrics_ports if siblings and not node.machine else None
         metrics = thread_safe_reader(asyncio.get_running_loop(), node.metrics)
-        exposition = Exposition(node.telemetry, metrics, lambda: node.id, host, others)
+        exposition = Exposition(node.telemetry, metrics, lambda: node.id, host, others, self._has_siblings)
         self.site = site = Site(gateway, exposition.render, self._why_not_caught_up, members)
         site.use_tls(tls)
         try:
@@ -67,6 +67,10 @@ class Monitoring:
             if port != AUTO_PORT:
                 raise
             await site.listen(host, 0)
+
+    def _has_siblings(self) -> bool:
+        has_stand_in = self._siblings is not None and bool(self._siblings.metrics_ports())
+        return has_stand_in or self._node.config.cluster.processes_used > 1
 
     def _why_not_caught_up(self) -> str:
         parts, store = self._node.parts, self._node.store

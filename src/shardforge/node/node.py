@@ -20,8 +20,8 @@ from shardforge.cluster.names import label
 from shardforge.cluster.reserving import Reservations
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
-from shardforge.errors import ConsensusError
-from shardforge.ids import NodeId
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import STAND_IN, NodeId
 from shardforge.node.admin import Operations
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
@@ -38,7 +38,9 @@ from shardforge.node.monitoring import Monitoring
 from shardforge.node.parts import Parts
 from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader, read_first_password
+from shardforge.node.retirement import Retirement
 from shardforge.scheduler.jobs import Runner
+from shardforge.scheduler.waiting import Tasks
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.server import Server
@@ -92,6 +94,8 @@ class Node:
         self._local = LocalIdentity(config, environment, seeds, founding or Founding(), machine, self._logs)
         self._address = OwnAddress(config.cluster, machine)
         self._monitoring = Monitoring(self, environment.siblings)
+        self._retirement = Retirement(self)
+        self._tasks = Tasks()
         self._is_open = False
 
     # ---- starting --------------------------------------------------------------------------------
@@ -143,6 +147,8 @@ class Node:
         await self.parts.start()
         self._reloader.check()
         self._monitoring.start()
+        if local.process == STAND_IN:
+            _ = self.jobs.start(self._retirement.job(), self._tasks)
         log.info("ready for connections on %s:%d", *self.address)
 
     def _use_certificates(self, certificates: Certificates) -> None:
@@ -243,6 +249,18 @@ class Node:
         """The reserved processes and the stand-ins, once a controller has reported them."""
         return None if self.parts is None else self.peering.book.reservations
 
+    @property
+    def is_retiring(self) -> bool:
+        """Whether this node is a stand-in that is no longer needed, and so should get no new clients."""
+        return self._retirement.has_begun
+
+    async def report_exit(self, incarnation: int) -> None:
+        """Notify the controller that another process of this machine has exited, so that nothing waits for it."""
+        try:
+            await self.services.oracle.report_exit(incarnation)
+        except DatabaseError as error:  # the controller will detect the exit a little later
+            log.debug("could not report the exit of a process: %s", error)
+
     def metrics(self) -> MetricValues:
         """Metrics for monitoring. To be called on the event loop."""
         if self.parts is None:
@@ -302,6 +320,7 @@ class Node:
         await self._release()
 
     async def _release(self) -> None:
+        await self._tasks.stop()
         await self._monitoring.stop()
         await self._reloader.stop()
         await self._logs.stop()

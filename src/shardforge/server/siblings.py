@@ -1,17 +1,21 @@
 """Shares counters between the processes of a machine through shared memory.
 
-The parent allocates the memory before it forks. Each process writes only its own counters, and the parent writes only
-those of a process that has exited. So there is no lock that a killed process could leave held.
+The parent allocates the memory before it forks, including a slot for a stand-in, which maps it by descriptor. Each
+process writes only its own counters, and a parent writes only those of a child that has exited. So there is no lock
+that a killed process could leave held.
 """
 
 from __future__ import annotations
 
 import mmap
+import os
 import platform
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from shardforge.ports import MachineMemory
 from shardforge.shard.copies.boards import PAGE_BYTES
+from shardforge.storage.private_files import create_in_memory
 
 ORDERED_PROCESSORS = ("x86_64", "amd64")
 """On these processors, cores see each other's writes in order. Others need memory barriers, which Python lacks."""
@@ -20,23 +24,65 @@ _FIELDS = 4
 _SESSIONS, _INCARNATION, _NODE, _METRICS_PORT = range(_FIELDS)
 
 
+class SharedFile(NamedTuple):
+    """Describes a machine's shared memory: the counters of all processes, followed by their pages."""
+
+    processes: int
+    has_pages: bool
+    descriptor: int | None = None
+    """An anonymous file, which stays open for the life of the process. With None, only forks can share the memory."""
+
+    @property
+    def pages_start(self) -> int:
+        """The offset of the first page."""
+        return -(-self.processes * _FIELDS * 8 // mmap.PAGESIZE) * mmap.PAGESIZE
+
+    @property
+    def size(self) -> int:
+        """The size in bytes."""
+        return self.pages_start + self.has_pages * self.processes * PAGE_BYTES
+
+
+def _anonymous_file(size: int) -> int | None:
+    """Create a file that takes no space in /dev/shm and has no name. Returns None if the system does not allow that."""
+    descriptor = None
+    try:
+        descriptor = create_in_memory("shardforge")
+        os.ftruncate(descriptor, size)
+    except OSError:
+        if descriptor is not None:
+            os.close(descriptor)
+        return None
+    return descriptor
+
+
 class Siblings:
     """One process's view of the machine's processes."""
 
-    def __init__(self, numbers: memoryview, index: int, pages: Sequence[memoryview] = ()) -> None:
+    def __init__(self, file: SharedFile, numbers: memoryview, index: int, pages: Sequence[memoryview]) -> None:
+        self.file = file
         self.memory = MachineMemory(pages, index) if pages else None
         """The shared pages through which the processes read each other's replicas. None if that is not supported."""
         self._all = numbers
         self._own = numbers[index * _FIELDS : (index + 1) * _FIELDS]
 
     @classmethod
-    def for_each_of(cls, count: int) -> Sequence[Siblings]:
+    def for_each_of(cls, count: int, *, with_pages: bool = True) -> Sequence[Siblings]:
         """Allocate the shared memory, and return a view for each of `count` processes."""
-        numbers = memoryview(mmap.mmap(-1, count * _FIELDS * 8)).cast("q")
-        shares_pages = count > 1 and platform.machine().lower() in ORDERED_PROCESSORS
-        # Anonymous memory takes no space in /dev/shm, and only forked processes can access it.
-        pages = [memoryview(mmap.mmap(-1, PAGE_BYTES)) for _ in range(count if shares_pages else 0)]
-        return [cls(numbers, index, pages) for index in range(count)]
+        file = SharedFile(count, with_pages and count > 1 and platform.machine().lower() in ORDERED_PROCESSORS)
+        return cls.sharing(file._replace(descriptor=_anonymous_file(file.size)))
+
+    @classmethod
+    def sharing(cls, file: SharedFile) -> Sequence[Siblings]:
+        """Map the shared memory, and return a view for each process."""
+        memory = memoryview(mmap.mmap(-1 if file.descriptor is None else file.descriptor, file.size, trackfd=False))
+        numbers = memory[: file.processes * _FIELDS * 8].cast("q")
+        pages = [memory[start : start + PAGE_BYTES] for start in range(file.pages_start, file.size, PAGE_BYTES)]
+        return [cls(file, numbers, index, pages) for index in range(file.processes)]
+
+    def last(self) -> Siblings:
+        """Return a view of the last process's counters, which are the stand-in's."""
+        return Siblings(self.file, self._all, self.file.processes - 1, ())
 
     def note_sessions(self, count: int) -> None:
         """Publish this process's session count."""

@@ -135,6 +135,11 @@ class DataDirectory:
         return cls(path, -1, files).node if files.exists(path / CLUSTER_FILE) else None
 
     @classmethod
+    def cluster_in(cls, path: Path, files: Files = OS_FILES) -> ClusterIdentity:
+        """Read a directory's cluster.toml without taking its lock. Raises StorageError."""
+        return cls(path, -1, files).identity
+
+    @classmethod
     def open(
         cls,
         path: Path,

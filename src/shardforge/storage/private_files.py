@@ -6,6 +6,8 @@ in private directories, and the program sets `UMASK`. All calls block, and raise
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import os
 import re
 from collections.abc import Sequence
@@ -20,6 +22,7 @@ UMASK: Final = 0o077
 _STEM_BYTES_MAX: Final = 230
 """File systems allow names of 255 bytes, which must also leave room for a number and a suffix."""
 _SPECIAL: Final = re.compile(r"[\x00-\x1f\x7f%./\\]")
+_MFD_CLOEXEC: Final = 1
 
 
 def open_private(path: str | Path, flags: int) -> int:
@@ -70,3 +73,16 @@ def _stem(names: Sequence[str]) -> str:
     """Join names into one path component. Separators and control characters are percent-encoded, as in a URL."""
     escaped = ".".join(_SPECIAL.sub(lambda found: f"%{ord(found[0]):02X}", name) for name in names)
     return escaped.encode()[:_STEM_BYTES_MAX].decode(errors="ignore")
+
+
+def create_in_memory(name: str) -> int:
+    """Create an empty file that has no path, and return its descriptor. Raises OSError, always so outside Linux.
+
+    It calls memfd_create through ctypes, because portable Python builds such as conda-forge's lack that function.
+    """
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    descriptor: int = -1 if create is None else create(name.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        number = errno.ENOSYS if create is None else ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return descriptor

@@ -1,8 +1,8 @@
 """Manages the data directories of a machine's additional processes.
 
 A machine can run several processes, each of which is a node. The first uses the top-level data directory, and the
-others use its subdirectories `process_2`, `process_3` and so on. Each of those is a complete data directory
-(`layout.py`), and may hold the only replica of a shard.
+others use its subdirectories `process_2`, `process_3` and so on, or `process_0` for a stand-in. Each of those is a
+complete data directory (`layout.py`), and may hold the only replica of a shard.
 
 Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter deletes none of the operator's
 files.
@@ -21,7 +21,7 @@ from shardforge.errors import StorageError
 from shardforge.storage.files import OS_FILES, Files, failure, matching
 from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 
-_NAME: Final = re.compile(r"process_([2-9]|[1-9][0-9]+)")
+_NAME: Final = re.compile(r"process_([02-9]|[1-9][0-9]+)")
 _DISPOSABLE: Final = re.compile(r"cluster|shards|reserve|bulk|columns|vectors|spill|process_[0-9]+")
 """The entries that a node creates. Anything else may be the operator's, such as a key or a dictionary."""
 
@@ -44,7 +44,7 @@ def additional_folders(path: Path, files: Files = OS_FILES) -> dict[int, Path]:
         return {
             number: folder
             for number, folder in sorted(found.items())
-            if number > 1 and (holds_replicas(folder, files) or files.exists(folder / CLUSTER_FILE))
+            if number != 1 and (holds_replicas(folder, files) or files.exists(folder / CLUSTER_FILE))
         }
     except OSError as error:
         raise failure(error, f'use data directory "{path}"') from error

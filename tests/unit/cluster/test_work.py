@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from shardforge.cluster.manual_moves import scattering
 from shardforge.cluster.placement import ShardState, View, shard_goal
 from shardforge.cluster.plan import MoveTracker
+from shardforge.cluster.reserving import reservations_of
 from shardforge.cluster.usage import USER_SECONDS, ProcessUse, ShardUse, Usage
 from shardforge.cluster.work import overloaded
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import STAND_IN, NodeId, ShardId
 from tests.property.placement_model import Model
 from tests.unit.cluster.test_placement import moved, nodes, planned, shard, transfers, view
 
@@ -94,6 +95,23 @@ def test_large_machines_keep_their_first_processes_free_whichever_is_the_control
         for _ in range(5):
             model.round()
     assert model.score.moves + model.score.transfers == steps
+
+
+@pytest.mark.parametrize("size", [1000, 400 << 20])
+@pytest.mark.parametrize(("machines", "processes"), [(16, 1), (12, 4), (3, 8)])
+def test_stand_ins_carry_the_share_of_the_voters_of_a_large_cluster(machines: int, processes: int, size: int) -> None:
+    model = crammed(machines, processes, machines * processes, 500)
+    model.shards = {n: one._replace(size_bytes=size if n else 1000) for n, one in model.shards.items()}
+    model.run(2000)
+    voters = model.shards[META.id].members.voters
+    for host in reservations_of(model.members.values(), voters).hosts:
+        node = model.join()
+        model.members[node] = replace(model.members[node], locality="", machine=host, process=STAND_IN)
+    model.run(2000)
+    assert model.shards[META.id].members.voters == voters
+    holders = {node for one in model.shards.values() if one.id for node in one.members.voters}
+    assert (len(holders), holders & {*voters}) == (machines * processes, set())
+    assert not model.short()
 
 
 @pytest.mark.parametrize(("machines", "processes"), [(1, 5), (3, 2), (3, 4)])

@@ -23,6 +23,7 @@ async def start_occasional_jobs(node):
     instance, session = node.instance, session_of(node)
     instance.start(trimming_job(1 << 40, bool))
     instance.start(frozen_garbage_job([], bool))
+    instance.start(node._retirement.job())
     system_settings._do_without(instance, StorageError("damaged"))
     node.services.network.set_address(2, f"127.0.0.1:{node.address[1]}")  # only a known node may join
     [other] = await node.services.oracle.ask(Join(2, 0))

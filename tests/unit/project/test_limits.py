@@ -21,6 +21,13 @@ def test_the_last_term_that_applies_decides(choice: str, small: str) -> None:
     assert [name for name in ("a.b.X", "a.bc.X") if limits.is_small(name, choice)] == small.split()
 
 
+@pytest.mark.parametrize(("choice", "value"), [("all", 9), ("a", 9), ("1,2,3", 9), ("a.X", 1), ("a.X,-a", 9)])
+def test_a_limit_that_shapes_the_cluster_is_small_only_by_its_name(choice: str, value: int, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "CHOICE", choice)
+    monkeypatch.setattr(limits, "_shrunk", {})
+    assert limits.declare("a", "X", 9, small=1, by_name_only=True) == value
+
+
 def test_a_few_seeds_give_every_combination_of_three_limits() -> None:
     assert len({tuple(limits.is_small(name, str(seed)) for name in "abc") for seed in range(50)}) == 8
 

@@ -112,6 +112,11 @@ class LocalIdentity:
         return self.directory or self._environment.disk
 
     @property
+    def process(self) -> int:
+        """The number of this process on its machine."""
+        return 1 if self.machine is None else number_of(Path(self._config.cluster.data_directory), self._files)
+
+    @property
     def first_voters(self) -> list[NodeId]:
         """The voters of the shards that a founder creates."""
         return sorted(self.founding.addresses) or [self.id]
@@ -281,7 +286,7 @@ class LocalIdentity:
     async def _admission(self, seeds: Sequence[str], address: str, wanted: NodeId) -> Admission:
         cluster, machine, network = self._config.cluster, self.machine, self.network
         folder = Path(cluster.data_directory)
-        place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
+        place = cluster.observer, cluster.locality, machine, self.process
         token = self._uuid()
         # Only a node with a fixed id or name must reuse its token after a restart.
         if (wanted or cluster.node_name) and self._path is not None:

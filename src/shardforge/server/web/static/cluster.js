@@ -86,7 +86,7 @@ function showNode(card, node, status) {
   const failing = (node.jobs ?? []).filter((job) => job.failing);
   const short = node.disk === "low" || node.disk === "full";
   card.className = `node ${node.alive && !node.excluded ? node.state : status.read_only && !node.excluded ? "unknown" : "down"}${short || (status.read_only && node.alive) || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;
-  const role = node.state === "draining" ? "leaving" : node.serving ? "controller" : node.observer ? "observer" : "up";
+  const role = node.state === "draining" ? "leaving" : node.serving ? "controller" : node.observer ? "observer" : node.reserved ? "reserved" : node.stand_in ? "stand-in" : "up";
   setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : status.read_only ? "unknown" : "not responding");
   const facts = [
     node.address,
