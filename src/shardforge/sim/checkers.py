@@ -1,14 +1,16 @@
 """Checks the history that a workload's clients recorded for consistency violations. Pure functions.
 
 `linearizable` searches for a valid order of the reads and writes of one register. `list_anomalies` checks that
-transactions which read lists and append to them are strictly serializable. An operation whose client got no response
-(`unknown`) may have taken effect at any time after it began, or never.
+transactions which read lists and append to them are strictly serializable. `sequence_anomalies` checks the values of a
+sequence. An operation whose client got no response (`unknown`) may have taken effect at any time after it began, or
+never.
 
 Source: Wing and Gong, Testing and verifying concurrent objects (1993); Lowe's memoisation of it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -208,3 +210,54 @@ def _reversed(successors: Mapping[int, set[int]]) -> dict[int, set[int]]:
         for target in targets:
             graph[target].add(number)
     return graph
+
+
+def sequence_anomalies(
+    draws: Sequence[Operation], resets: Sequence[Operation], caches: Sequence[Operation]
+) -> list[str]:
+    """Return the anomalies in the history of an ascending sequence.
+
+    The `key` of a reset is the *era* that it begins, a range of values that no other reset uses. That of a draw is the
+    era of its value. `caches` are the changes of CACHE, in the order in which they take effect, if they do.
+
+    No value may come twice, or belong to an era that an acknowledged reset has ended. While CACHE is 1, a value must
+    exceed those of its era that were drawn before.
+    """
+    times = Counter(draw.value for draw in draws)
+    anomalies = [f"the value {value} came twice" for value, count in times.items() if count > 1]
+    begun = {reset.key: reset for reset in resets if reset.outcome != "refused"}
+    eras: dict[int, list[Operation]] = {}
+    for draw in draws:
+        if draw.key in begun and begun[draw.key].began < draw.ended:
+            eras.setdefault(draw.key, []).append(draw)
+        else:
+            anomalies.append(f"the value {draw.value} follows a reset that has not taken effect")
+    for era, drawn in eras.items():
+        # A reset without a response may take effect late, but has done so once a value of its era was drawn.
+        in_effect = min(begun[era].ended if begun[era].outcome == "ok" else FOREVER, *(one.ended for one in drawn))
+        over = min((one.ended for one in resets if one.outcome == "ok" and one.began > in_effect), default=FOREVER)
+        anomalies += [f"the value {one.value} was drawn after a later reset" for one in drawn if one.began > over]
+        late = [one for one in overtaken(drawn) if _is_uncached(one, caches)]
+        anomalies += [f"the value {one.value} is out of order, with CACHE 1" for one in late]
+    return anomalies
+
+
+def overtaken(draws: Sequence[Operation]) -> list[Operation]:
+    """The draws that began after a greater value was returned."""
+    found, first_end = [], FOREVER
+    for draw in sorted(draws, key=lambda one: one.value, reverse=True):
+        if first_end < draw.began:
+            found.append(draw)
+        first_end = min(first_end, draw.ended)
+    return found
+
+
+def _is_uncached(draw: Operation, caches: Sequence[Operation]) -> bool:
+    """Whether CACHE was certainly 1 from the beginning of a draw to its end."""
+    for change in reversed(caches):
+        if change.outcome != "refused" and change.began < draw.ended:
+            if change.value != 1:
+                return False
+            if change.outcome == "ok" and change.ended < draw.began:
+                return True
+    return False

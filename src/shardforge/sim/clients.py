@@ -25,6 +25,9 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
 
 TIMEOUT_SECONDS = 3.0
+OUTLASTING_SECONDS = 8.0
+"""The timeout of a statement that waits for every process, and so may have to wait until one is declared dead."""
+PROBE_SECONDS = 0.1
 COMMAND_SECONDS = 8.0
 TICK_SECONDS = 0.05
 CONNECT_SECONDS_MAX = 0.4
@@ -196,6 +199,19 @@ class Client:
         driver.close()
         self.answers[answer.outcome] += 1
         return answer
+
+    async def probe(self, work: Callable[[Session], Awaitable[object]]) -> None:
+        """Run `work` briefly at every node that believes it serves, including one that was declared dead.
+
+        A paused node runs it as soon as it resumes, before it can learn what has happened.
+        """
+        await asyncio.gather(*(self._probe(node, work) for node in self._nodes))
+
+    async def _probe(self, node: SimNode, work: Callable[[Session], Awaitable[object]]) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._world.while_paused(node.id), TIMEOUT_SECONDS)
+        if node.instance and not self._world.paused(node.id):
+            await self._direct(node, node.instance, work, PROBE_SECONDS)
 
     async def _over[T](
         self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str

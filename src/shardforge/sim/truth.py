@@ -1,7 +1,7 @@
 """Implements the simulator's checks that work on any tables, whichever workload created them.
 
 They compare a copy of the database, such as a restored backup, with a dump of the original. They also verify
-constraints and indexes, and look for stored rows that belong to no table.
+sequences, constraints and indexes, and look for stored rows that belong to no table.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ _NUMBER_AT = {b"r": slice(1, 5), b"h": slice(3, 7)}
 Keys with a shard key are not listed, because there the position depends on the table definition.
 """
 _NO_TABLE = 0xFFFFFFFF
+VALUES_AHEAD = 1_000_000
+"""No run draws this many values of a sequence. A stored value that is further ahead dates from before a setval."""
 
 Dump = dict[str, list[str]]
 """The rows of each table as sorted strings, by table name."""
@@ -61,6 +63,24 @@ async def differences(truth: Dump, session: Session) -> list[str]:
         for table, rows in truth.items()
         if (found := await texts_of(session, table)) != rows
     ]
+
+
+async def reissued_values(session: Session, only: str = "") -> list[str]:
+    """Check that the sequences of a copy continue after the values in their columns. `only` selects one table.
+
+    Requires: no client has drawn values in the copy, since they may come in any order from a cached sequence.
+    """
+    catalog, anomalies = session.catalog, []
+    for table in catalog.tables():
+        if table.temporary_session or only not in ("", table.name):
+            continue
+        for sequence in catalog.sequences_of(table):
+            [column] = [one.name for one in table.columns if (table.id, one.id) == sequence.owned_by]
+            [(first,)] = await rows_of(session, f"SELECT nextval('{sequence.name}')")
+            ahead = f"SELECT {column} FROM {table.name} WHERE {column} BETWEEN {first} AND {first + VALUES_AHEAD}"
+            if found := await rows_of(session, ahead):
+                anomalies.append(f"a copy of {sequence.name} will repeat the value {found[0][0]}")
+    return anomalies
 
 
 def broken(findings: Iterable[Finding]) -> list[str]:

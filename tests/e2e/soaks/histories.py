@@ -96,6 +96,14 @@ class NodeClient:
         self.successes.append(time.monotonic())
         return Answer("ok", value)
 
+    async def visit(self, work: Callable[[Any], Awaitable[Any]], seconds: float) -> Answer:
+        """Run `work` that needs a connection, which this client always has."""
+        return await self.attempt(work, seconds=seconds)
+
+    async def probe(self, work: Callable[[Any], Awaitable[Any]]) -> None:
+        """Run `work` only at this node, because each of the others has its own client."""
+        await self.attempt(work)
+
     async def _failed(self, error: DatabaseError) -> Answer:
         state = error.sqlstate
         self.errors[self.node, state] += 1

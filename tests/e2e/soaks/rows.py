@@ -46,6 +46,12 @@ _CHAOS = Soak(
     rounds=100,
     limits="seeded",
 )
+_CACHES = replace(
+    _CHAOS,
+    histories=("serials", "tariffs", "regions"),
+    faults=(*_each("kill pause", "controller any two"), "kill:all", "cut:any"),
+    rounds=40,
+)
 _MIRRORS = Soak(
     processes=2,
     # The engines flush and compact all along.
@@ -99,6 +105,7 @@ SOAKS: dict[str, list[Soak]] = {
     "kill": [replace(_KILLS, nodes=1, workloads=(Pairs,), rounds=200)],
     "failover": [replace(_KILLS, workloads=(Inserts,), rounds=50)],
     "chaos": [_CHAOS],
+    "caches": [_CACHES],
     "links": [replace(_CHAOS, nodes=3, faults=("delay-100:any", "delay-200:all", "stall:any"), rounds=10)],
     "mirrors": [_MIRRORS, replace(_MIRRORS, nodes=1, processes=3, rounds=24)],
     "spread": [_SPREAD],
@@ -123,7 +130,7 @@ WORKLOADS = {
         name: Soak(workloads=(Histories,), histories=(name,), settings=_BULK)
         for name in ("loads", "imports", "rewrites", "shipments")
     },
-    **{name: Soak(workloads=(Histories,), histories=(name,)) for name in _CHAOS.histories},
+    **{name: Soak(workloads=(Histories,), histories=(name,)) for name in (*_CHAOS.histories, *_CACHES.histories)},
 }
 """These suit any cluster."""
 

@@ -17,6 +17,9 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.passes import Passes
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions
+from shardforge.sql.catalog.sharing.reserves import Reserve
+from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache
+from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.stale import StaleCatalog
 from shardforge.sql.execute.constraints.guarded import GuardedIndex
 from shardforge.sql.execute.dml.journal import Journal
@@ -50,6 +53,10 @@ async def _given_to_nobody_first(keyring: Keyring, key: ClusterKey, *others: Any
 
 def _without_key_share(table: LockTable, key: bytes, txn: int, strength: int) -> bool:
     return not strength or ACQUIRE(table, key, txn, strength)
+
+
+def _without_reservations() -> AbstractContextManager[Any]:
+    return mutated(Reserve._reserve, "first + (count - 1) * sequence.increment", "first")
 
 
 MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
@@ -175,6 +182,26 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
             "max(state.applied, applied.position)",
             "self._last_end[0]",
         ),
+    ),
+    "sequence values that stay cached after setval": (
+        {"workload": "serials", "by": "after a later reset"},
+        patch.object(SequenceCache, "invalidate", lambda *_: None),
+    ),
+    "sequence values that are used without a lease": (
+        {"workload": "serials", "nodes": 5, "faults": ("exile",), "by": "after a later reset"},
+        patch.object(SequenceCache, "_is_trusted", lambda *_: True),
+    ),
+    "sequence values that are cached with CACHE 1": (
+        {"workload": "serials", "by": "out of order"},
+        patch.object(SequenceStore, "_cache_of", lambda store, _sequence: store._cache),
+    ),
+    "sequence values that are not reserved": (
+        {"workload": "serials", "faults": ("power",), "by": "came twice"},
+        _without_reservations(),
+    ),
+    "sequence values that a backup does not know": (
+        {"workload": "serials+backup", "minutes": 0.02, "by": "will repeat the value"},
+        _without_reservations(),
     ),
     "records that stay": (
         {"minutes": 0.01, "by": "records are left"},

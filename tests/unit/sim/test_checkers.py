@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies
+from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies, sequence_anomalies
 
 
 def _write(value: int, began: float, ended: float, outcome: str = "ok") -> Operation:
@@ -72,3 +72,35 @@ def test_lists(history: list[Transaction], final: dict[int, list[int]], part: st
     wrong = list_anomalies(history, final)
     assert bool(wrong) is bool(part)
     assert part in " ".join(wrong)
+
+
+def _draw(value: int, began: float) -> Operation:
+    return Operation("read", value // 100, value, began, began + 1, "ok")
+
+
+def _reset(era: int, began: float, outcome: str = "ok") -> Operation:
+    return Operation("write", era, None, began, began + 3, outcome)
+
+
+@pytest.mark.parametrize(
+    ("draws", "resets", "caches", "words"),
+    [
+        ([_draw(9, 1), _draw(2, 3)], [], [], ""),
+        ([_draw(2, 1), _draw(2, 3)], [], [], "came twice"),
+        ([_draw(100, 2), _draw(1, 3.5)], [_reset(1, 1)], [], ""),  # not yet acknowledged
+        ([_draw(1, 5)], [_reset(1, 1)], [], "after a later reset"),
+        ([_draw(100, 5), _draw(1, 7)], [_reset(1, 1, "unknown")], [], ""),
+        ([_draw(100, 9)], [_reset(1, 1, "unknown"), _reset(2, 5)], [], ""),  # it took effect late
+        ([_draw(100, 2), _draw(101, 9)], [_reset(1, 1, "unknown"), _reset(2, 5)], [], "after a later reset"),
+        ([_draw(100, 9)], [_reset(1, 1), _reset(2, 2)], [], ""),  # concurrent resets
+        ([_draw(100, 5)], [_reset(1, 1, "refused")], [], "has not taken effect"),
+        ([_draw(9, 1), _draw(2, 5)], [], [_write(1, 3, 4)], "out of order"),
+        ([_draw(9, 1), _draw(2, 5)], [], [_write(1, 3, 4, "unknown")], ""),
+        ([_draw(9, 5), _draw(2, 7)], [], [_write(1, 1, 2), _write(50, 3, 4, "unknown")], ""),
+        ([_draw(9, 5), _draw(2, 7)], [], [_write(1, 1, 2), _write(50, 3, 4, "refused")], "out of order"),
+        ([_draw(9, 5), _draw(2, 5.5)], [], [_write(1, 1, 2)], ""),  # concurrent draws
+    ],
+)
+def test_sequences(draws: list[Operation], resets: list[Operation], caches: list[Operation], words: str) -> None:
+    anomalies = sequence_anomalies(draws, [_reset(0, -3), *resets], caches)
+    assert [words in one for one in anomalies] == ([True] if words else [])

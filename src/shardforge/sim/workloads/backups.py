@@ -287,7 +287,7 @@ class BackedUp:
         await restore_into(Selection("shardforge", "", name))
         self._restored[name] = timestamp
         await restore_into(Selection("shardforge", table, name))
-        self.wrong += await truth.differences({name: rows}, session)
+        self.wrong += await truth.differences({name: rows}, session) + await truth.reissued_values(session, name)
         self._has_last = True
 
     async def judge(self, session: Session) -> list[str]:
@@ -306,6 +306,7 @@ class BackedUp:
             try:
                 text, found = await self._state_of(restored, name)
                 anomalies += found + await truth.differences(self._dumps.get(timestamp, {}), restored)
+                anomalies += await truth.reissued_values(restored)
             finally:
                 await restored.close()
             anomalies += self._wrong_past(name, text, live_text)

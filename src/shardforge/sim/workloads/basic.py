@@ -33,6 +33,8 @@ from shardforge.sim.workloads.recovery import Recovery
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
+from shardforge.sim.workloads.serials import Serials
+from shardforge.sim.workloads.shared_tables import Regions, Tariffs
 from shardforge.sim.workloads.shipments import Shipments
 from shardforge.sim.workloads.standby import Standby
 from shardforge.sim.workloads.tickets import Tickets
@@ -498,6 +500,9 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "warehouse": Warehouse,
     "jobs": Jobs,
     "notifications": Notifications,
+    "serials": Serials,
+    "tariffs": Tariffs,
+    "regions": Regions,
 }
 """The workloads that can run on a cluster of any version and configuration."""
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {

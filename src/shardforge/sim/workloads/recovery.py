@@ -131,6 +131,7 @@ class Recovery(BackedUp):
         dump = self._dumps.get(timestamp, {})
         await session.execute("CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a")
         self.wrong += await truth.differences(dump | {"later": ["(1)"]}, session)
+        self.wrong += await truth.reissued_values(session)
         text, anomalies = await self._state_of(session, _NAME)
         self.wrong += anomalies + self._wrong_past(_NAME, text, live_text)
         rights = "SELECT has_table_privilege('auditor', 'moved', 'SELECT')"

@@ -39,6 +39,8 @@ SCHEMA: Final = (
     f"INSERT INTO funds SELECT id, 100 FROM generate_series(1, {ACCOUNTS}) id",
     "CREATE TABLE trail (n int PRIMARY KEY, ticket serial UNIQUE, source int) WITH (sharding = 'range')",
     "CREATE TABLE extra AS SELECT 0 AS a",
+    "CREATE TABLE rates (id int PRIMARY KEY, n int) WITH (sharding = 'replicated')",
+    "INSERT INTO rates VALUES (1, 0)",
 )
 DDL: Final = (
     ("CREATE INDEX ON trail (source)",),
@@ -47,13 +49,14 @@ DDL: Final = (
     ("TRUNCATE ONLY extra", "INSERT INTO extra VALUES (#)"),
     ("DROP TABLE extra CASCADE", "CREATE TABLE extra AS SELECT a FROM generate_series(#, # + 20) a"),
     ("CREATE TEMPORARY TABLE scratch () INHERITS (extra)", "INSERT INTO scratch VALUES (1)"),
+    ("ALTER SEQUENCE trail_ticket_seq CACHE 1#",),
     ("CREATE ROLE clerk#", "GRANT SELECT ON funds TO clerk#"),
 )
 """`#` is replaced by the number of the transaction."""
 STATE: Final = (
     "SELECT (SELECT n FROM steps), (SELECT string_agg(a::text, '' ORDER BY id) FROM funds a),"
     " (SELECT string_agg(t::text, '' ORDER BY n) FROM trail t WHERE source > 0), (SELECT sum(a) FROM ONLY extra),"
-    " (SELECT count(*) FROM pg_roles WHERE rolname LIKE 'clerk%')"
+    " (SELECT n FROM rates WHERE id = 1), (SELECT count(*) FROM pg_roles WHERE rolname LIKE 'clerk%')"
 )
 _IS_EMPTY: Final = "SELECT WHERE to_regclass('steps') IS NULL"
 _WRITE: Final = "INSERT INTO extra VALUES (0)"
@@ -65,6 +68,7 @@ def _statements(number: int, random: Random) -> tuple[str, ...]:
     source, target = random.sample(range(1, ACCOUNTS + 1), 2)
     statements = (
         *(random.choice(DDL) if random.random() < 0.4 else ()),
+        *(("UPDATE rates SET n = # WHERE id = 1",) if random.random() < 0.3 else ()),
         f"UPDATE funds SET balance = balance - # WHERE id = {source}",
         f"UPDATE funds SET balance = balance + # WHERE id = {target}",
         f"INSERT INTO trail (n, source) VALUES (#, {source})",
@@ -230,8 +234,7 @@ class Standby:
         moment = last.applied
         if self._begun[self.seen] > moment or any(at <= moment for n, at in self._ended.items() if n > self.seen):
             self.wrong.append(f"the standby has {self.seen} transactions, which are not those up to its moment")
-        if await rows_of(session, "SELECT WHERE nextval('trail_ticket_seq') <= (SELECT max(ticket) FROM trail)"):
-            self.wrong.append("a sequence repeats a number")
+        self.wrong += await truth.reissued_values(session)
         await execute_all((_WRITE, "CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a"), session)
         self.wrong += await truth.leftovers(session.instance) + await truth.broken_constraints(session)
         self.wrong += await truth.differences({"later": ["(1)"]}, session)
