@@ -203,15 +203,10 @@ class Client:
     async def probe(self, work: Callable[[Session], Awaitable[object]]) -> None:
         """Run `work` briefly at every node that believes it serves, including one that was declared dead.
 
-        A paused node runs it as soon as it resumes, before it can learn what has happened.
+        A paused node answers from what it has in memory, as it would on resuming, before its timers and messages.
         """
-        await asyncio.gather(*(self._probe(node, work) for node in self._nodes))
-
-    async def _probe(self, node: SimNode, work: Callable[[Session], Awaitable[object]]) -> None:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._world.while_paused(node.id), TIMEOUT_SECONDS)
-        if node.instance and not self._world.paused(node.id):
-            await self._direct(node, node.instance, work, PROBE_SECONDS)
+        serving = [node for node in self._nodes if node.instance]
+        await asyncio.gather(*(self._direct(node, node.instance, work, PROBE_SECONDS) for node in serving))
 
     async def _over[T](
         self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str

@@ -17,11 +17,13 @@ from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.replica.passes import Passes
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.row_positions import Positions
+from shardforge.sql.catalog.sharing.replicated import ReplicatedTables
 from shardforge.sql.catalog.sharing.reserves import Reserve
 from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.stale import StaleCatalog
 from shardforge.sql.execute.constraints.guarded import GuardedIndex
+from shardforge.sql.execute.constraints.key_actions import Incoming
 from shardforge.sql.execute.dml.journal import Journal
 from shardforge.sql.execute.fastpath import short_query
 from shardforge.sql.replication.decoder import Decoder
@@ -31,6 +33,7 @@ from shardforge.sql.session.transaction import commit_key
 from shardforge.sql.subscriptions.applier import Applier
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.newest_cache import NewestCache
+from shardforge.txn.replicated.cache import TableCache
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
@@ -202,6 +205,34 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "sequence values that a backup does not know": (
         {"workload": "serials+backup", "minutes": 0.02, "by": "will repeat the value"},
         _without_reservations(),
+    ),
+    "commits that mark no replicated table": (
+        {"workload": "tariffs", "minutes": 0.03, "by": "is lost"},
+        patch.object(ReplicatedTables, "mark", _nothing),
+    ),
+    "a replicated table that a standby does not mark": (
+        {"workload": "standby", "by": "the standby shows"},
+        patch.object(ReplicatedTables, "mark", _nothing),
+    ),
+    "cached rows that are read without a lease": (
+        {"workload": "tariffs", "nodes": 5, "faults": ("exile",), "by": "no order"},
+        mutated(TableCache._page, " or not self._coordinator.holds_lease()", ""),
+    ),
+    "cached rows that an older snapshot reads": (
+        {"workload": "tariffs", "by": "no order"},
+        mutated(TableCache._page, "timestamp < index.table.since or ", ""),
+    ),
+    "a fill that overlaps a mark": (
+        {"workload": "tariffs", "faults": ("weather",), "by": "no order"},
+        mutated(TableCache._fill, " and table.generation == generation", ""),
+    ),
+    "removed rows that stay cached": (
+        {"workload": "tariffs", "by": "the offer is not linearizable"},
+        patch.object(ReplicatedTables, "_on_grant", lambda *_: None),
+    ),
+    "removals that ignore the checks against a cache": (
+        {"workload": "regions", "by": "has no parent"},
+        patch.object(Incoming, "_exclude_cached_checks", _nothing),
     ),
     "records that stay": (
         {"minutes": 0.01, "by": "records are left"},

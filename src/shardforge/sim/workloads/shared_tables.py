@@ -86,6 +86,7 @@ _TARIFFS: Final = (
     "CREATE TABLE IF NOT EXISTS offers (id int PRIMARY KEY, code int UNIQUE, v int)",
 )
 _BY_KEY: Final = "SELECT code, v FROM {} WHERE id = $1::int"
+_BY_SCAN: Final = "SELECT code, v FROM {} WHERE id + 0 = $1::int"
 _LIST_READS: Final = (
     *[_BY_KEY.format("tariffs")] * 3,
     _BY_KEY.format("invoices"),
@@ -143,11 +144,11 @@ class Tariffs:
             await client.attempt(partial(self._read_repeatedly, client))
 
     async def judge(self, session: Session) -> list[str]:
-        """Check both histories. The final state is read under locks, which no cache can answer."""
+        """Check both histories, including the final state."""
         final: dict[int, list[int]] = {}
         for table in _LIST_TABLES:
-            final |= {code: _numbers(v) for code, v in await rows_of(session, f"SELECT code, v FROM {table} FOR SHARE")}
-        offer = await rows_of(session, "SELECT v FROM offers WHERE id = 1 FOR SHARE")
+            final |= {code: _numbers(v) for code, v in await rows_of(session, f"SELECT code, v FROM {table}")}
+        offer = await rows_of(session, "SELECT v FROM offers WHERE id = 1")
         after = max((operation.ended for operation in self.offers), default=0) + 1
         last = Operation("read", 0, offer[0][0] if offer else None, after, after, "ok")
         anomalies = [] if linearizable([*self.offers, last]) else ["the offer is not linearizable"]
@@ -227,7 +228,8 @@ class Tariffs:
         for code in sorted(random.sample(range(2 * LISTS), random.randint(1, 2))):
             await self._append_one(random, code, elements, session)
             if random.random() < 0.3:
-                elements += await self._read(session, _BY_KEY.format(_LIST_TABLES[code // LISTS]), code % LISTS)
+                query = random.choice((_BY_KEY, _BY_SCAN)).format(_LIST_TABLES[code // LISTS])
+                elements += await self._read(session, query, code % LISTS)
         if random.random() < 0.15:
             await session.execute("SAVEPOINT undone")
             await self._append_one(random, random.randrange(LISTS), [], session)
@@ -338,12 +340,17 @@ class Regions:
     async def _add_children(
         self, random: Random, add: Callable[[Random, str, int, Session], Awaitable[object]], session: Session
     ) -> None:
-        """Reference a live region, the one that is being removed, one that is gone, or the next one."""
-        region = self._newest + random.choices((1, 0, -1, -LIVE, -LIVE - 1), (1, 2, 4, 3, 1))[0]
-        table, was_certain = random.choice(list(_CHILDREN)), region in self._certain
-        is_added = await _transaction(random, session, partial(add, random, table, region, session))
-        if not is_added and was_certain and region in self._certain:
-            self.wrong.append(f"a row of {table} was refused, although its region {region} exists")
+        """Reference the next region, a live one, the one that is being removed, or one that is gone.
+
+        The first transaction starts a fill of the cache if there is none, and the second can use it.
+        """
+        table = random.choice(list(_CHILDREN))
+        for _ in range(2):
+            region = self._newest + random.choices((1, 0, -1, -LIVE, -LIVE - 1), (1, 2, 5, 2, 1))[0]
+            was_certain = region in self._certain
+            is_added = await _transaction(random, session, partial(add, random, table, region, session))
+            if not is_added and was_certain and region in self._certain:
+                self.wrong.append(f"a row of {table} was refused, although its region {region} exists")
 
     async def _insert_child(self, random: Random, table: str, region: int, session: Session) -> None:
         rows = ", ".join(f"({next(self._ids)}, {region})" for _ in range(random.choice((1, 1, 2))))
