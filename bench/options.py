@@ -24,7 +24,7 @@ def parse(description: str | None, parts: Collection[str] = (), **defaults: obje
     A default may come with its help, as a pair. False makes a flag, `Path` an optional path, and a list has choices.
     """
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.set_defaults(parts=[], error=parser.error)
+    parser.set_defaults(parts=[], error=parser.error, default_of=parser.get_default)
     if parts:
         parser.add_argument("parts", nargs="*", help=f"some of {', '.join(parts)}; all by default")
     for name, given in defaults.items():

@@ -3,14 +3,14 @@
 The steps run in turn, and the run goes on after one has failed. It prints each step's output, and at the end each
 step's duration. The page is written once every step has figures of the same source and machine, so a step that has
 failed can be repeated alone. The exit status is 1 if a step has failed.
+
+The section "More nodes" takes nearly as long again, and so has a command of its own: `python -m bench curve --publish`.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import platform
-import re
 import shlex
 import signal
 import subprocess
@@ -25,8 +25,8 @@ from bench.options import parse
 from bench.page import main as page
 from bench.report import FOLDER_VARIABLE
 from bench.servers import postgres_folder
+from bench.setting import ROOT, output, setting
 
-ROOT = Path(__file__).parents[1]
 UNDER_WAY = ROOT / "bench" / "results" / "run.json"
 STEPS = {
     "pgbench": "bench pgbench --seconds 5 --clients 8",
@@ -34,7 +34,6 @@ STEPS = {
     "latency-three": "bench latency --seconds 4 --nodes 3",
     "applications": "bench applications wagtail synapse",
     "applications-three": "bench applications wagtail synapse --nodes 3",
-    "scale": "bench scale --clusters 3:1,1x4:4,8:8 --loads read,update,transfer --length 0.2",
     "cores": "bench cores --clusters 1:1,3x2:1,3x4:1,3x8:1 --loads application --length 2",
     "tpch": "bench tpch --scale 0.3",
     "tpcc": "bench tpcc --items 20000 --customers 600 --seconds 20 --servers postgres,shardforge",
@@ -52,22 +51,6 @@ STEP_SECONDS_MAX = 600
 STOP_SECONDS_MAX = 60
 
 Figures = Mapping[str, object]
-
-
-def _output(*command: str | Path) -> str:
-    try:
-        return subprocess.check_output(command, cwd=ROOT, text=True, timeout=STOP_SECONDS_MAX).strip()
-    except OSError, subprocess.SubprocessError:
-        return "unknown"
-
-
-def machine() -> str:
-    """The processor, its cores, the memory and the system."""
-    cpuinfo = Path("/proc/cpuinfo")
-    models = re.findall(r"^model name\s*: (.*)", cpuinfo.read_text() if cpuinfo.exists() else "", re.MULTILINE)
-    gigabytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
-    processor = models[0] if models else platform.machine()
-    return f"{processor}, {os.cpu_count()} cores, {gigabytes:.0f} GB, {platform.system()}"
 
 
 def run_step(arguments: str, seconds_max: float, folder: str = "") -> str:
@@ -107,25 +90,19 @@ def run(steps: Mapping[str, str], measured: Callable[[str, Figures], None]) -> b
 
 def main() -> int:
     options = parse(__doc__, STEPS)
-    build = _output(sys.executable, "-m", "shardforge", "version")
-    if "compiled" not in build:
+    used = setting(options.error)
+    if used["build"] != "compiled":
         options.error("the figures are those of the compiled build: run `make compiled`, and use .venv-compiled")
-    if _output("git", "status", "--porcelain", "src"):
-        options.error("the page names a commit, so commit the changes of the source first")
-    setting = {
-        "machine": machine(),
-        "commit": _output("git", "log", "-1", "--format=%h", "src"),
-        "postgresql": "PostgreSQL " + _output(postgres_folder() / "postgres", "--version").split()[2],
-    }
-    print(*setting.values(), build, sep="\n", flush=True)
-    return 0 if run({name: STEPS[name] for name in options.parts}, partial(note, setting)) else 1
+    used["postgresql"] = "PostgreSQL " + output(postgres_folder() / "postgres", "--version").split()[2]
+    print(*used.values(), sep="\n", flush=True)
+    return 0 if run({name: STEPS[name] for name in options.parts}, partial(note, used)) else 1
 
 
-def note(setting: Mapping[str, str], step: str, figures: Figures) -> None:
+def note(used: Mapping[str, str], step: str, figures: Figures) -> None:
     """Add a step to the run under way, and write the page if that is whole now."""
     before = json.loads(UNDER_WAY.read_text(encoding="utf-8")) if UNDER_WAY.exists() else {}
-    steps = (before["steps"] if before.get("setting") == setting else {}) | {step: figures}
-    text = json.dumps({"setting": setting, "steps": steps}, indent=1) + "\n"
+    steps = (before["steps"] if before.get("setting") == used else {}) | {step: figures}
+    text = json.dumps({"setting": used, "steps": steps}, indent=1) + "\n"
     UNDER_WAY.parent.mkdir(exist_ok=True)
     UNDER_WAY.write_text(text, encoding="utf-8")
     if steps.keys() >= STEPS.keys():

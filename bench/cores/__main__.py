@@ -16,22 +16,22 @@ from __future__ import annotations
 
 import argparse
 import json
-import multiprocessing
 import os
 import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
-from bench.cores.clients import LOADS
-from bench.cores.cluster import Cluster
+from bench.cores.cluster import Cluster, in_own_process
+from bench.cores.growth import grown
 from bench.cores.loop import Timing
 from bench.cores.measurement import Measurement, medians
+from bench.cores.pgbench import LOADS
+from bench.cores.shapes import Shape
 from bench.report import keep
-from bench.scale.shapes import Shape
 
 LENGTH = 4.0
 """A round then lasts a virtual second or more, so each has its share of the jobs that run once a second."""
@@ -40,7 +40,7 @@ LENGTH = 4.0
 def options() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--clusters", default="1:1,1x4:16,8:16")
+    parser.add_argument("--clusters", default="1:1,1x4:16,8:16", help="each MACHINES[xPROCESSES]:SHARDS")
     parser.add_argument("--loads", default="read,update,transfer,tenant")
     parser.add_argument("--clients", type=int, default=32, help="of each process")
     parser.add_argument("--hop", type=float, default=0.05, help="milliseconds from one node to another")
@@ -108,7 +108,8 @@ def report(cluster: Cluster, shape: str, loads: Sequence[str], args: argparse.Na
 def measure(shape: str, loads: Sequence[str], folder: Path, args: argparse.Namespace) -> None:
     """Make a cluster for loads that share their tables, and measure it."""
     timing = Timing(args.hop / 1e3, args.sync / 1e3, work=1 / (args.callgrind or 1), fixed_prices=args.fixed_prices)
-    cluster = Cluster(Shape.parse(shape), LOADS[loads[0]].schema, folder, timing)
+    nodes, shards = shape.split(":")
+    cluster = grown(Shape.parse(nodes), int(shards), LOADS[loads[0]].schema, folder, timing)
     if args.callgrind:
         subprocess.run(["callgrind_control", "--instr=on", str(os.getpid())], check=True, capture_output=True)
     if args.as_baseline:
@@ -127,12 +128,8 @@ def main() -> None:
         os._exit(0)  # the nodes are never stopped
     for shape in args.clusters.split(","):
         for schema in dict.fromkeys(LOADS[load].schema for load in loads):
-            with tempfile.TemporaryDirectory() as folder:
-                work = shape, [load for load in loads if LOADS[load].schema == schema], Path(folder), args
-                process = multiprocessing.get_context("fork").Process(target=measure, args=work)
-                process.start()
-                process.join()
-            if process.exitcode:
+            its_loads = [load for load in loads if LOADS[load].schema == schema]
+            if not in_own_process(partial(measure, shape, its_loads, args=args)):
                 sys.exit(f"{shape} has failed")
 
 

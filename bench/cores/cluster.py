@@ -1,163 +1,155 @@
-"""Real nodes on virtual cores, with their rows spread over shards.
+"""Real nodes on virtual cores. `growth` and `founding` make clusters of them.
 
-A cluster never stops its nodes, so it needs a process of its own.
+A cluster never stops its nodes, so it needs a process of its own (`in_own_process`).
 """
 
 from __future__ import annotations
 
-import gc
+import multiprocessing
+import tempfile
 from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from random import Random
-from typing import Any
 
-import rocksdict
-
-from bench.cores.clients import Client, Script, text_of
-from bench.cores.loop import Core, Timing, World
-from bench.scale.shapes import Shape
-from shardforge.cluster.reserving import LARGE_MACHINE
+from bench.cores.clients import Client
+from bench.cores.connection import Work
+from bench.cores.loop import Core, World
+from bench.cores.traffic import frames_in
+from shardforge.cluster.members import Member
+from shardforge.cluster.plan import Settings
 from shardforge.config import Config
 from shardforge.ids import NodeId
 from shardforge.node import Environment, Node
+from shardforge.node.membership.identity import Founding
+from shardforge.server.peer.frames import Frame
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
-from shardforge.sql.session.session import Session
 
 FIRST_PORT = 7000
 """Ports only name the nodes: no socket is opened."""
 REST_SECONDS = 2
-RESTS_MAX = 60
 SETUP_WORK = 0.01
 """Work counts so little while the cluster is made. A load cannot yield to a clock that stands, and leases would end."""
+SETTINGS = {
+    "monitoring": {"log_level": "error"},
+    "raft": {"election_timeout_ms": 6000},
+    "sharding": {"rest_sec": REST_SECONDS, "max_shard_load": 0, "merge_after_sec": 0},
+    # Statements are timed by the real clock, so all would be logged as slow.
+    "sql": {"max_connections": 1000, "auto_analyze": False, "slow_statement_ms": -1},
+    "columns": {"enabled": False},
+}
+"""The keys that differ from the defaults, by section."""
+
+
+def in_own_process(work: Callable[[Path], object]) -> bool:
+    """Run work in a forked process, with a temporary folder for its nodes. Return whether it has succeeded."""
+    with tempfile.TemporaryDirectory() as folder:
+        process = multiprocessing.get_context("fork").Process(target=work, args=(Path(folder),))
+        process.start()
+        try:
+            process.join()
+        finally:
+            process.kill()  # after an interrupt, it would go on writing to the folder
+            process.join()
+    return not process.exitcode
 
 
 class Cluster:
-    """A cluster of one shape, with the tables and rows of a script."""
+    """The nodes of one cluster, by id. Several clusters can share a world."""
 
-    def __init__(self, shape: Shape, schema: str, folder: Path, timing: Timing) -> None:
-        self.world = World(timing)
-        self.nodes: list[Node] = []
+    def __init__(self, world: World, folder: Path, processes: int, placement: Settings | None = None) -> None:
+        """Each machine has so many `processes`, and perhaps a stand-in."""
+        self.world = world
+        self.members: list[Member] = []
+        self.nodes: dict[NodeId, Node] = {}
+        self.cores: dict[NodeId, Core] = {}
         self._folder = folder
-        self._processes = shape.processes
-        self._count_batches()
-        with self.world.timed(work=SETUP_WORK):
-            for _ in range(shape.machines):
-                # The leases on a page need one clock. The cores count the same virtual time, and the earliest runs
-                # next. So a reader's clock is never behind the moment at which a note was posted.
-                first, *others = Siblings.for_each_of(shape.processes)
-                machine = self._add_node(None, first)
-                if len(self.nodes) == 1:
-                    self._execute(text_of(schema))
-                for shared in others:
-                    self._add_node(machine, shared)
-            self._spread(shape.shards)
-        self._fill_caches()
-        gc.collect()
-        gc.freeze()
-        gc.set_threshold(5_000, 2, 300_000)  # as a server does
+        self._processes = processes
+        self._placement = placement
+        self._ports = FIRST_PORT + len(world.cores)
+        self._siblings: dict[NodeId, Sequence[Siblings]] = {}
 
-    def connect(self, script: Script, each: int) -> list[Client]:
-        """So many clients for each process that takes any, logged in and with their statements prepared."""
-        clients = []
-        for core, node in zip(self.world.cores, self.nodes, strict=True):
-            if not self._is_spared(node):
-                core.enter()
-                clients += [Client(core, node.server.connection(False), script) for _ in range(each)]
-        for client in clients:
-            client.begin()
-        self.world.run_until(lambda: all(client.idle for client in clients))
-        return clients
+    def address_of(self, node: NodeId) -> str:
+        return f"127.0.0.1:{self._ports + node - 1}"
 
-    def totals(self) -> Counter[str]:
-        """All that was counted so far."""
-        return Counter(
-            self.world.counts,
-            python_us=round(self.world.python_seconds * 1e6),
-            us_in_all=round(sum(core.busy for core in self.world.cores) * 1e6),
-            entries=sum(node.host.counters.entries for node in self.nodes),
-        )
-
-    def leaders(self) -> list[Core]:
-        """The cores of the controller, and of the processes that lead shards of rows."""
-        return [core for core, node in zip(self.world.cores, self.nodes, strict=True) if node.services.leaders.led]
-
-    def _is_spared(self, node: Node) -> bool:
-        """Whether a node gets no clients, because it is the first process of a large machine."""
-        return node.machine is None and self._processes >= LARGE_MACHINE
-
-    def _count_batches(self) -> None:
-        make, counts = rocksdict.WriteBatch, self.world.counts
-
-        def counted(raw_mode: bool) -> rocksdict.WriteBatch:
-            counts["rocksdb_batches"] += 1
-            return make(raw_mode=raw_mode)
-
-        rocksdict.WriteBatch = counted
-
-    def _add_node(self, machine: NodeId | None, siblings: Siblings) -> NodeId:
-        core, number = Core(self.world), len(self.nodes) + 1
-        port = FIRST_PORT + len(self.nodes)
+    def add(self, member: Member, founding: Founding | None = None) -> Node:
+        """Create a node on a new core, without starting it. Unless it is a founder, it will join the first node."""
+        core, port = Core(self.world), self._ports + member.id - 1
 
         async def listen(_server: Server) -> tuple[str, int]:
             self.world.listeners[port] = core, node.network.accept
             return "127.0.0.1", port
 
         environment = Environment(
-            clock=core, random=Random(number), open_threads=lambda: core, listen=listen, siblings=siblings
+            clock=core,
+            random=Random(len(self.world.cores)),
+            open_threads=lambda: core,
+            listen=listen,
+            siblings=self._siblings_of(member),
+            placement=self._placement,
         )
-        folder = self._folder / (str(number) if machine is None else f"{machine}/process_{number - machine + 1}")
-        seeds = [f"127.0.0.1:{FIRST_PORT}"] if self.nodes else []
-        node = Node(_config(port, folder), environment, seeds=seeds, machine=machine)
-        self.nodes.append(node)
-        core.complete(node.start())
-        self.world.run_until(lambda: node.instance is not None)
-        return node.id
+        folder = self._folder / str(member.first) / (f"process_{member.process}" if member.machine else "")
+        config = _config(self.address_of(member.id), folder, member.id if founding else 0)
+        seeds = [self.address_of(NodeId(1))] if self.nodes and not founding else []
+        core.enter()
+        node = Node(config, environment, seeds=seeds, founding=founding, machine=member.machine)
+        self.members.append(member)
+        self.nodes[member.id], self.cores[member.id] = node, core
+        return node
 
-    def _execute(self, text: str) -> None:
-        session, first = Session(self.nodes[0].instance, user="shardforge", database="shardforge"), self.world.cores[0]
-        for statement in filter(str.strip, text.split(";\n")):
-            first.complete(session.execute(statement))
-        first.complete(session.close())
-        self.world.rest(1)
+    def _siblings_of(self, member: Member) -> Siblings | None:
+        # The leases on a page need one clock. The cores count the same virtual time, and the earliest runs next. So a
+        # reader's clock is never behind the moment at which a note was posted.
+        if self._processes == 1:
+            return None
+        if not member.machine:
+            self._siblings[member.id] = Siblings.for_each_of(self._processes + 1)
+        return self._siblings[member.first][self._processes if member.is_stand_in else member.process - 1]
 
-    def _settled_shards(self) -> list[dict[str, Any]]:
-        """The shards of rows, once they are replicated and stay where they are."""
-        before = None
-        for _ in range(RESTS_MAX):
-            status = self.world.cores[0].complete(self.nodes[0].operations.status())
-            places = [(shard["id"], shard["leader"], shard["voters"]) for shard in status["shards"]]
-            if places == before and not status["under_replicated_shards"]:
-                return [shard for shard in status["shards"] if shard["id"]]
-            before = places
-            self.world.rest(REST_SECONDS)
-        raise TimeoutError(f"the shards do not come to rest: {before}")
+    @property
+    def serving(self) -> list[NodeId]:
+        """The nodes that get clients: those that the controller has not reserved."""
+        reserved = self.nodes[NodeId(1)].reservations.reserved
+        return [node for node in self.nodes if node not in reserved]
 
-    def _spread(self, wanted: int) -> None:
-        operations, first = self.nodes[0].operations, self.world.cores[0]
-        while len(shards := self._settled_shards()) < wanted:
-            for shard in sorted(shards, key=lambda shard: -shard["bytes"])[: wanted - len(shards)]:
-                first.complete(operations.split(shard["id"], b""))
-        first.complete(operations.scatter("", "", ""))
-        self._settled_shards()
+    def connect(self, node: NodeId, fixed_price: float = 0.0) -> Client:
+        """A new client of a node, which has not logged in yet."""
+        self.cores[node].enter()
+        return Client(self.cores[node], self.nodes[node].server.connection(False), fixed_price)
 
-    def _fill_caches(self) -> None:
-        for node in self.nodes:
-            for leader in node.services.leaders.led.values():
-                start, end = leader.descriptor.span.bounds
-                leader.fetch([version[1:-8] for version in leader.engine.keys(b"v" + start, b"v" + end)])
+    def complete(self, works: Mapping[Client, Work]) -> None:
+        """Let clients work concurrently, and wait for all of them."""
+        for client, work in works.items():
+            client.begin(work)
+        self.wait_for(works)
+
+    def wait_for(self, clients: Iterable[Client]) -> None:
+        for client in clients:
+            if not client.is_idle():
+                self.world.run_until(client.is_idle)
+
+    def totals(self) -> Counter[str]:
+        """All that was counted so far, if the cluster is alone in its world."""
+        return Counter(
+            self.world.counts,
+            python_us=round(self.world.python_seconds * 1e6),
+            us_in_all=round(sum(core.busy for core in self.cores.values()) * 1e6),
+            entries=sum(node.host.counters.entries for node in self.nodes.values()),
+        )
+
+    def take_frames(self) -> list[Frame]:
+        """Clear the world's traffic, and return the frames that this cluster's nodes have sent."""
+        own, traffic, self.world.traffic = set(self.cores.values()), self.world.traffic, []
+        return list(frames_in(data for core, data in traffic if core in own))
+
+    def leaders(self) -> list[Core]:
+        """The cores of the controller, and of the processes that lead shards of rows."""
+        return [self.cores[number] for number, node in self.nodes.items() if node.services.leaders.led]
 
 
-def _config(port: int, folder: Path) -> Config:
+def _config(address: str, folder: Path, node_id: int) -> Config:
     config = Config()
-    return replace(
-        config,
-        cluster=replace(config.cluster, bind_address=f"127.0.0.1:{port}", data_directory=str(folder)),
-        monitoring=replace(config.monitoring, log_level="error"),
-        raft=replace(config.raft, election_timeout_ms=6000),
-        sharding=replace(config.sharding, rest_sec=REST_SECONDS, max_shard_load=0),
-        # Statements are timed by the real clock, so all would be logged as slow.
-        sql=replace(config.sql, max_connections=1000, auto_analyze=False, slow_statement_ms=-1),
-        columns=replace(config.columns, enabled=False),
-    )
+    own = {"cluster": {"bind_address": address, "data_directory": str(folder), "node_id": node_id}}
+    return replace(config, **{name: replace(getattr(config, name), **keys) for name, keys in (SETTINGS | own).items()})

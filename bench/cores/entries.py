@@ -14,11 +14,13 @@ import tempfile
 from pathlib import Path
 
 from bench.cores.cluster import Cluster
+from bench.cores.growth import grown
 from bench.cores.loop import Timing
 from bench.cores.measurement import Metrics, medians
-from bench.scale.shapes import Shape
+from bench.cores.shapes import Shape
 from shardforge.shard.state.command import Commit
 
+LEADER = 3
 ROUNDS = 5
 TURNS = 100
 GAP_SECONDS = 0.008
@@ -27,7 +29,7 @@ GAP_SECONDS = 0.008
 async def write(cluster: Cluster) -> None:
     """Give commands to the logs of the last node's shards, past their leaders."""
     for turn in range(1, TURNS + 1):
-        for leader in cluster.nodes[-1].services.leaders.led.values():
+        for leader in cluster.nodes[LEADER].services.leaders.led.values():
             row = leader.descriptor.span.start + b"entry", bytes(50)
             leader.replica.propose(Commit(turn, turn, leader.term, [row]), lambda _: None)
         await asyncio.sleep(GAP_SECONDS)
@@ -36,7 +38,7 @@ async def write(cluster: Cluster) -> None:
 def measure(cluster: Cluster) -> Metrics:
     """The microseconds for an entry in one round, with the kernel's prices."""
     _, follower, leader = cluster.world.cores
-    counters = cluster.nodes[-1].host.counters
+    counters = cluster.nodes[LEADER].host.counters
     entries, before = counters.entries, (leader.busy, follower.busy)
     leader.complete(write(cluster))
     entries, written = counters.entries - entries, (leader.busy, follower.busy)
@@ -48,7 +50,7 @@ def measure(cluster: Cluster) -> Metrics:
 def main() -> None:
     """Measure and print."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        cluster = Cluster(Shape(3, 1, 16), "accounts", Path(folder), Timing(hop=50e-6, sync=300e-6))
+        cluster = grown(Shape(3, 1), 16, "accounts", Path(folder), Timing())
         print(json.dumps(medians([measure(cluster) for _ in range(ROUNDS)])), flush=True)
     os._exit(0)  # the nodes cannot be stopped
 

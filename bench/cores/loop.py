@@ -27,8 +27,8 @@ _ORDER = count()
 class Timing:
     """How long things take. Times are in seconds."""
 
-    hop: float
-    sync: float
+    hop: float = 50e-6
+    sync: float = 300e-6
     think: float = 100e-6
     """The time between an answer and the client's next statement."""
     work: float = 1.0
@@ -39,12 +39,14 @@ class Timing:
 
 
 class World:
-    """The cores of a cluster, and what they count together."""
+    """The cores of one or more clusters, and what they count together."""
 
     def __init__(self, timing: Timing) -> None:
         self.timing = timing
         self.now = 1000.0
         self.cores: list[Core] = []
+        self.dues: list[float] = []
+        """`Core.due` of each core. Asking a hundred cores before each iteration would cost more than the iteration."""
         self.listeners: dict[int, tuple[Core, Callable[[], asyncio.Protocol]]] = {}
         self.counts: Counter[str] = Counter()
         self.python_seconds = 0.0
@@ -62,12 +64,14 @@ class World:
     def run_until(self, reached: Callable[[], bool]) -> None:
         """Run the earliest core, again and again."""
         end = self.now + WAIT_SECONDS_MAX
+        dues = self.dues = [core.due() for core in self.cores]
         while not reached():
-            core = min(self.cores, key=Core.due)
-            self.now = core.due()
+            self.now = min(dues)
+            core = self.cores[dues.index(self.now)]
             if self.now > end:
                 raise TimeoutError(f"{WAIT_SECONDS_MAX} virtual seconds have passed")
             core.iterate(self.now)
+            core.reschedule()
             if self.errors:
                 raise RuntimeError(self.errors) from self.errors[0].get("exception")
 
@@ -107,7 +111,9 @@ class Core(asyncio.AbstractEventLoop):
         self._timers: list[tuple[float, int, Handle]] = []
         self._arrivals: list[tuple[float, int, Wire, bytes, float]] = []
         self._scheduler = Scheduler(self.time)
+        self._position = len(world.cores)
         world.cores.append(self)
+        world.dues.append(math.inf)
 
     # ---- running ---------------------------------------------------------------------------------
 
@@ -120,6 +126,11 @@ class Core(asyncio.AbstractEventLoop):
     def deliver(self, when: float, wire: Wire, data: bytes, fixed_price: float) -> None:
         """Let bytes arrive on one of this core's connections."""
         heappush(self._arrivals, (when, next(_ORDER), wire, data, fixed_price))
+        self.reschedule()
+
+    def reschedule(self) -> None:
+        """Update the world's record of when this core is due. Code that gives work to another core must call it."""
+        self.world.dues[self._position] = self.due()
 
     def due(self) -> float:
         """When the core has something to do."""
@@ -198,7 +209,12 @@ class Core(asyncio.AbstractEventLoop):
         self._ready.append(handle)
         return handle
 
-    call_soon_threadsafe = call_soon
+    def call_soon_threadsafe(
+        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> Handle:
+        handle = self.call_soon(callback, *args, context=context)
+        self.reschedule()
+        return handle
 
     def call_at(
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
@@ -240,7 +256,7 @@ class Core(asyncio.AbstractEventLoop):
         near, far = Wire(self, make()), Wire(other, accept())
         near.far, far.far = far, near
         near.protocol.connection_made(near)
-        other.call_soon(far.protocol.connection_made, far)
+        other.call_soon_threadsafe(far.protocol.connection_made, far)
         return near, near.protocol
 
     def time(self) -> float:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Sequence
 from statistics import mean, median
 from typing import Any
 
-from bench.cores.clients import LOADS, Client, Script
+from bench.cores.clients import Client
 from bench.cores.cluster import Cluster
+from bench.cores.pgbench import LOADS, Script
 from bench.cores.traffic import for_reading, kinds_of
 
 Metrics = dict[str, Any]
@@ -24,7 +26,9 @@ class Measurement:
         self._cluster = cluster
         self._world = cluster.world
         self._script = Script(load)
-        self._clients = cluster.connect(self._script, clients)
+        price = self._script.fixed_price
+        self._clients = [cluster.connect(node, price) for node in cluster.serving for _ in range(clients)]
+        cluster.complete({client: self._script.open(client) for client in self._clients})
         self._transactions = int(LOADS[load].transactions * length)
         self._run(self._clients, self._transactions // 2)
 
@@ -50,7 +54,7 @@ class Measurement:
         world, script = self._world, self._script
         script.fill(transactions + 3 * len(clients))
         for client in clients:
-            client.begin()
+            client.begin(script.run(client))
         world.run_until(lambda: len(script.waits) >= 2 * len(clients))
         world.traffic, script.waits = [], []
         before, began, busy = self._cluster.totals(), world.now, {core: core.busy for core in world.cores}
@@ -68,20 +72,21 @@ class Measurement:
             **{name: round(total / done, 2) for name, total in (self._cluster.totals() - before).items()},
             "busiest": round(max(core.busy - busy[core] for core in world.cores) / seconds, 2),
             "cores_at_work": round(sum(core.busy - busy[core] for core in world.cores) / seconds, 1),
-            "messages": _messages(traffic, done),
+            "messages": messages(kinds_of(traffic), done),
         }
         if 0 < script.reading_share < 1:
             leaders = self._cluster.leaders()
             received = [data for core, data in world.traffic if core in leaders]
             found["busiest_leader"] = round(max(core.busy - busy[core] for core in leaders) / seconds, 2)
-            found["to_leaders"] = _messages(received, done)
+            found["to_leaders"] = messages(kinds_of(received), done)
             found["to_leaders_for_reading"] = round(for_reading(received, traffic) / (done * script.reading_share), 3)
-        world.run_until(lambda: all(client.idle for client in clients))
+        self._cluster.wait_for(clients)
         return found
 
 
-def _messages(traffic: Sequence[bytes], done: int) -> Metrics:
-    return {kind: round(total / done, 2) for kind, total in kinds_of(traffic).most_common() if total > done / 200}
+def messages(kinds: Counter[str], done: float) -> Metrics:
+    """The messages of each kind for one transaction, except the rare ones."""
+    return {kind: round(total / done, 2) for kind, total in kinds.most_common() if total > done / 200}
 
 
 def medians(rounds: Sequence[Metrics]) -> Metrics:

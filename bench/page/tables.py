@@ -12,7 +12,6 @@ Steps = Mapping[str, Any]
 
 WORKLOADS = ("select-only", "simple-update", "tpc-b")
 PHASES = {"workload": "later rounds", "first_run": "first round", "migrations": "migrations"}
-CLUSTERS = {"3:1": "three nodes, one shard", "1x4:4": "four processes, four shards", "8:8": "eight nodes, eight shards"}
 SIMULATED = {
     "1:1": "one process",
     "3x2:1": "three machines of 2",
@@ -32,8 +31,9 @@ def number(value: float) -> str:
     return f"{value:.0f}" if value >= 10 else f"{value:.1f}" if value >= 1 else f"{value:.2f}"
 
 
-def _rows(rows: Iterable[Sequence[str | float]]) -> str:
-    cells = ([cell if isinstance(cell, str) else number(cell) for cell in row] for row in rows)
+def rows(table: Iterable[Sequence[str | float]]) -> str:
+    """Rows of a table in Markdown."""
+    cells = ([cell if isinstance(cell, str) else number(cell) for cell in row] for row in table)
     return "\n".join(f"| {' | '.join(row)} |" for row in cells)
 
 
@@ -64,7 +64,7 @@ def _simulated(steps: Steps) -> dict[str, dict[str, Any]]:
 
 def gaps(steps: Steps) -> dict[str, str]:
     """The text for each name in the template."""
-    pgbench, scale, bulk = (_compared(steps[name]) for name in ("pgbench", "scale", "bulk"))
+    pgbench, bulk = _compared(steps["pgbench"]), _compared(steps["bulk"])
     tpcc = [steps["tpcc"][side]["tpmC per core"] for side in ("postgres", "shardforge")]
     queues = _compared(steps["queues"])
     pauses = {label: steps["lost-node"][f"pauses at other nodes, {kind}"] for kind, label in FAULTS.items()}
@@ -72,10 +72,6 @@ def gaps(steps: Steps) -> dict[str, str]:
         "pgbench": [(name, *pgbench[f"{name}, 8 clients, tx/s"]) for name in WORKLOADS],
         "latency": _latencies(steps),
         "applications": [(name, *map(ratios.get, PHASES)) for name, ratios in _application_ratios(steps).items()],
-        "scale": [
-            (label, *(scale[f"{shape} {load}, a second"][2] for load in ("read", "update", "transfer")))
-            for shape, label in CLUSTERS.items()
-        ],
         "cores": [(label, one["a_second"], one["cores_at_work"]) for label, one in _simulated(steps).items()],
         "tpch": [(name, steps["tpch"][name]) for name in ("geometric mean", "best", "worst")],
         "tpcc": [(*tpcc, tpcc[0] / tpcc[1])],
@@ -96,7 +92,7 @@ def gaps(steps: Steps) -> dict[str, str]:
         "rest_percent": steps["rest"]["percent of a core"],
         "rest_seconds": steps["rest"]["slowest write, s"],
     }
-    return {name: _rows(rows) for name, rows in tables.items()} | {name: number(one) for name, one in numbers.items()}
+    return {name: rows(table) for name, table in tables.items()} | {name: number(one) for name, one in numbers.items()}
 
 
 def charts(steps: Steps) -> dict[str, str]:

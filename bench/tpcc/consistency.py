@@ -69,5 +69,5 @@ async def broken_conditions(connection: Connection, scale: Scale) -> dict[int, s
         arguments = (scale.delivered,) if "$1" in query else ()
         rows = await connection.fetch(f"{query} LIMIT 1", *arguments)
         if rows:
-            found[number] = str(tuple(rows[0]))
+            found[number] = str(tuple(rows[0].values()))
     return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from random import Random
 
 from bench.tpcc.schema import Connection, Scale, create_indexes, create_tables, takes_shard_keys
@@ -19,24 +19,30 @@ async def load(
     """Make and fill the tables. Returns the constant of last names that a run must know."""
     values = Values(random)
     await create_tables(connection, sharded=shard_keys and await takes_shard_keys(connection))
-    await _copy(connection, "item", _items(values, scale))
+    await _copy(connection, "item", item_rows(values, scale))
     for warehouse in range(1, scale.warehouses + 1):
-        await _copy(connection, "warehouse", iter([_warehouse(values, scale, warehouse)]))
-        await _copy(connection, "stock", _stock(values, scale, warehouse))
-        for district in range(1, scale.districts + 1):
-            place = (warehouse, district)
-            await _copy(connection, "district", iter([_district(values, scale, place)]))
-            await _copy(connection, "customer", _customers(values, scale, place))
-            await _copy(connection, "history", _histories(values, scale, place))
-            orders = _orders(values, scale, place)
-            await _copy(connection, "orders", iter(orders))
-            await _copy(connection, "order_line", _order_lines(values, scale, orders))
-            await _copy(connection, "new_order", (row[:3] for row in orders if row[5] is None))
+        for table, rows in warehouse_rows(values, scale, warehouse):
+            await _copy(connection, table, rows)
     await create_indexes(connection, foreign_keys=foreign_keys)
     return values.last_constant
 
 
-async def _copy(connection: Connection, table: str, rows: Iterator[Row]) -> None:
+def warehouse_rows(values: Values, scale: Scale, warehouse: int) -> Iterator[tuple[str, Iterable[Row]]]:
+    """The rows of one warehouse, in batches of one table each."""
+    yield "warehouse", [_warehouse(values, scale, warehouse)]
+    yield "stock", _stock(values, scale, warehouse)
+    for district in range(1, scale.districts + 1):
+        place = (warehouse, district)
+        yield "district", [_district(values, scale, place)]
+        yield "customer", _customers(values, scale, place)
+        yield "history", _histories(values, scale, place)
+        orders = _orders(values, scale, place)
+        yield "orders", orders
+        yield "order_line", _order_lines(values, scale, orders)
+        yield "new_order", [row[:3] for row in orders if row[5] is None]
+
+
+async def _copy(connection: Connection, table: str, rows: Iterable[Row]) -> None:
     async def pieces() -> AsyncIterator[bytes]:
         lines: list[str] = []
         for row in rows:
@@ -49,7 +55,8 @@ async def _copy(connection: Connection, table: str, rows: Iterator[Row]) -> None
     await connection.copy_to_table(table, source=pieces())
 
 
-def _items(values: Values, scale: Scale) -> Iterator[Row]:
+def item_rows(values: Values, scale: Scale) -> Iterator[Row]:
+    """The rows that all warehouses share."""
     for item in range(1, scale.items + 1):
         image = values.random.randint(1, 10_000)
         yield item, image, values.text(14, 24), values.cents(100, 10_000), values.original(26, 50)

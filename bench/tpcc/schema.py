@@ -82,7 +82,7 @@ _TABLES = {
 }
 """Columns of each table, and its shard key."""
 
-_INDEXES = (
+INDEXES = (
     "CREATE INDEX customer_name ON customer (c_w_id, c_d_id, c_last, c_first)",
     "CREATE INDEX orders_customer ON orders (o_w_id, o_d_id, o_c_id, o_id)",
 )
@@ -120,7 +120,7 @@ async def create_tables(connection: Connection, *, sharded: bool) -> None:
 
 async def create_indexes(connection: Connection, *, foreign_keys: bool) -> None:
     """What is quicker made once the rows are there, and statistics."""
-    for index in _INDEXES:
+    for index in INDEXES:
         await connection.execute(index)
     if foreign_keys:
         for table, columns, target in _FOREIGN_KEYS:

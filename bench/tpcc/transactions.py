@@ -6,6 +6,7 @@ item; districts of a delivery by number), so that no schedule deadlocks: an erro
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from decimal import Decimal
 from typing import Any
@@ -27,7 +28,9 @@ class UnknownItemError(Exception):
 class Work:
     """The transactions of one terminal: inputs are drawn first, so that a repetition asks the same again."""
 
-    def __init__(self, values: Values, scale: Scale, warehouse: int, district: int) -> None:
+    def __init__(self, values: Values, scale: Scale, warehouse: int, district: int, ids: Sequence[int] = ()) -> None:
+        """`ids` are those of all warehouses, in ascending order, unless they are numbered from 1."""
+        self._ids = ids or range(1, scale.warehouses + 1)
         self._values = values
         self._random = values.random
         self._scale = scale
@@ -80,8 +83,8 @@ class Work:
     def _other_warehouse(self) -> int:
         if self._scale.warehouses == 1:
             return self._warehouse
-        other = self._random.randint(1, self._scale.warehouses - 1)
-        return other if other < self._warehouse else other + 1
+        at = self._random.randrange(self._scale.warehouses - 1)
+        return self._ids[at] if self._ids[at] < self._warehouse else self._ids[at + 1]
 
 
 async def _one(connection: Connection, sql: str, *arguments: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import sys
 from pathlib import Path
 
@@ -26,7 +27,7 @@ def test_the_run_goes_on_after_a_step_that_fails(capfd: pytest.CaptureFixture[st
 
 
 def test_the_page_and_its_charts_are_those_of_the_kept_figures() -> None:
-    for path, text in page.files(json.loads(page.FIGURES.read_text(encoding="utf-8"))).items():
+    for path, text in page.files().items():
         assert path.read_text(encoding="utf-8") == text, "run `python -m bench page`"
 
 
@@ -41,6 +42,21 @@ def test_the_page_waits_for_all_steps_of_one_commit(tmp_path: Path, monkeypatch:
     assert not page.FIGURES.exists()
     results.note({"commit": "new"}, first, {})
     assert json.loads(page.FIGURES.read_text())["steps"].keys() == results.STEPS.keys()
+
+
+def test_the_curve_compares_each_load_with_three_nodes_of_one_commit(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(page, "CURVE", shutil.copyfile(page.CURVE, tmp_path / "curve.json"))
+    monkeypatch.setattr(page, "REFERENCE", tmp_path)
+
+    def published(commit: str, cluster: str, share: float) -> str:
+        point = {"cluster": cluster, "load": "saas-declared", "share": share, "cores": int(cluster), "a_second": 3000}
+        page.add_to_curve({"machine": "any", "commit": commit, "build": "compiled"}, point)
+        return (tmp_path / "benchmarks.md").read_text(encoding="utf-8")
+
+    published("old", "3", 1.0)
+    assert "| order | 3,000 | 0.80 |\n" in published("old", "6", 0.8)
+    assert "| order |" not in published("new", "48", 1.0)
+    assert "| On 48 |\n|---|---|---|\n| order | 3,000 | 0.80 |\n" in published("new", "3", 1.25)
 
 
 def test_a_step_that_takes_too_long_is_ended() -> None:
