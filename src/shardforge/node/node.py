@@ -39,6 +39,7 @@ from shardforge.node.parts import Parts
 from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader, read_first_password
 from shardforge.node.retirement import Retirement
+from shardforge.node.tenants.addresses import ClientAddresses
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Tasks
 from shardforge.server.authentication import origin_of
@@ -144,6 +145,7 @@ class Node:
         log.info("ShardForge %s starts as %s of %s", __version__, node_label, identity.cluster_name)
 
         self.parts = Parts(identity, local, self._address, self.sessions, self.jobs, environment, self.clock)
+        self.sessions.client_address = ClientAddresses(self.id, self._address, self.peering, self.server, self.clock).of
         await self.parts.start()
         self._reloader.check()
         self._monitoring.start()

@@ -49,6 +49,8 @@ CROWD_MIN = 4
 
 With fewer, the shortage is due to logged-in clients.
 """
+DIRECT_PORTS_MAX = 300
+"""The number of ports to try for the direct one. The first of them belong to the machine's other processes."""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
 """The number of bytes of the TLS ClientHello to peek at. This usually covers all of it."""
@@ -208,6 +210,7 @@ class Listener:
 
         Returns False to keep it here.
         """
+        self._direct_port = 0
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
         """Start accepting connections, and return the bound address. Raises OSError if binding fails."""
@@ -223,6 +226,25 @@ class Listener:
             loop.add_reader(listening, self._accept, listening)
         name = self._sockets[0].getsockname()
         return name[0], name[1]
+
+    def open_direct_port(self) -> int:
+        """Listen on a second port too, whose clients are never handed over. It is the next free one.
+
+        Returns its distance from the first port, or 0 if it cannot be opened.
+        """
+        if not self._sockets:
+            return 0
+        names = [(sock.family, sock.getsockname()) for sock in self._sockets]
+        first: int = names[0][1][1]
+        if not self._direct_port:
+            for port in range(first + 1, min(first + DIRECT_PORTS_MAX, 2**16)):
+                infos = [(family, socket.SOCK_STREAM, 0, "", (name[0], port, *name[2:])) for family, name in names]
+                with contextlib.suppress(OSError):
+                    self.listen_on(open_sockets(infos))
+                    self._direct_port = port
+                    log.info("clients reach this process directly on port %d", port)
+                    break
+        return self._direct_port and self._direct_port - first
 
     def take(self, sock: socket.socket) -> None:
         """Serve a client that another process of this machine has accepted."""
@@ -350,7 +372,7 @@ class Listener:
         if not first or not (self.takes_clients or first == b"S"):
             sock.close()
             return
-        if self.hand_on is not None and is_postgres_client(said) and self.hand_on(sock):
+        if self.hand_on is not None and is_postgres_client(said) and not self._is_direct(sock) and self.hand_on(sock):
             sock.close()
             return
         if sock.fileno() >= self._client_fd_limit and first != b"S":
@@ -367,6 +389,9 @@ class Listener:
         self._queued.add(sock)
         start = partial(self._start, sock, choice, protocol)
         self._lobby.request(sock.ticket, choice.kind, _host_of(sock), choice.size, start)
+
+    def _is_direct(self, sock: _Socket) -> bool:
+        return self._direct_port != 0 and sock.getsockname()[1] == self._direct_port
 
     def _start(self, sock: _Socket, choice: Choice, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Set up a connection for which the lobby now has room."""

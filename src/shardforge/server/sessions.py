@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from secrets import token_bytes
@@ -23,6 +23,7 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
+from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.server.audit import AccessAudit
@@ -148,6 +149,8 @@ class Sessions:
         """Forwards a cancel request to the node that has the session."""
         self.end_direct_work: Callable[[Instance], list[asyncio.Future[Any]]] = lambda instance: []
         """Cancels the tasks that use an instance without a client, as the simulator's do, and returns them."""
+        self.client_address: Callable[[NodeId], Awaitable[str | None]] | None = None
+        """See `Instance.client_address`."""
         self.clock = clock
         self.clients: dict[Session, Client] = {}
         self.serving_seconds = SERVING_SECONDS
@@ -187,6 +190,7 @@ class Sessions:
         instance.audit_log = self.audit.log
         instance.interrupt_session = self.interrupt_session
         instance.watch_lock_waits = self._lock_waits.watch
+        instance.client_address = self.client_address
         instance.neighbours = lambda: self.instances
 
     @property

@@ -1,5 +1,6 @@
-"""Handles the operator's requests about tenants. A *tenant* is one value of a shard key.
+"""Handles requests about tenants. A *tenant* is one value of a shard key.
 
+    addresses    finds the address at which a client reaches a tenant's leader
     boundaries   splits a shard before a tenant, or on both sides of it
     top          ranks tenants by load and size, from each node's `samples`, and finds their `names`
 

@@ -74,8 +74,8 @@ _BUILT_IN: Final[dict[Effects, str]] = {
         pg_reload_conf pg_safe_snapshot_blocking_pids pg_show_all_file_settings pg_sleep pg_sleep_for pg_sleep_until
         pg_stat_clear_snapshot pg_stat_file pg_stat_force_next_flush pg_stat_get_recovery_prefetch pg_stat_statements
         pg_stat_statements_info pg_table_size pg_tablespace_size pg_total_relation_size pg_xact_status pgp_pub_encrypt
-        pgp_pub_encrypt_bytea pgp_sym_encrypt pgp_sym_encrypt_bytea system txid_status uuid_generate_v1
-        uuid_generate_v1mc
+        pgp_pub_encrypt_bytea pgp_sym_encrypt pgp_sym_encrypt_bytea shardforge_leader system txid_status
+        uuid_generate_v1 uuid_generate_v1mc
     """,
     COUNTED | SEQUENCE: "nextval",
     COUNTED | SEQUENCE | IRREVERSIBLE: "setval",

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
-from shardforge.ids import TxnId
+from shardforge.ids import NodeId, TxnId
 from shardforge.ports import Blocking, Clock, Upstreams
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.jobs import Job
@@ -106,6 +106,8 @@ class Instance:
     """Set by the server. Arranges to log long lock waits of the statement that a session is starting."""
     neighbours: Callable[[], list[Instance]] = lambda: []  # noqa: PIE807 - mypyc does not accept a class here
     """Set by the server. Returns all instances of this process."""
+    client_address: Callable[[NodeId], Awaitable[str | None]] | None = None
+    """Set by the server. Returns the address at which a client reaches a process of the cluster, if it is known."""
     stale_store: StaleStore | None = None
     """The same object as `store` if this instance reads at closed timestamps, otherwise None."""
     standby: bool = False

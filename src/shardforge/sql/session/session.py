@@ -36,6 +36,7 @@ from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.constants import is_empty
 from shardforge.sql.routines.calls import Routines
+from shardforge.sql.session.cluster.tenant_leaders import leader_of
 from shardforge.sql.session.commands import dispatch
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.fastpath.choice import try_fast_path
@@ -215,6 +216,11 @@ class Session(TransactionControl):
     async def system_identifier(self) -> int:
         """Return the number that external tools use to identify the cluster."""
         return await system_identifier(self.coordinator, writes=self.stale is None)
+
+    async def leader_of(self, table: int, texts: list[str | None]) -> tuple[str | None, int | None, int | None]:
+        """Implement shardforge_leader."""
+        relation = self.catalog.relation_by_id(table)
+        return await leader_of(self.instance, self, relation, texts, is_superuser=self.access is None)
 
     async def restore_statistics(self, arguments: list[tuple[int, Any]], *, of_column: bool) -> bool:
         """Implement pg_restore_attribute_stats and pg_restore_relation_stats."""

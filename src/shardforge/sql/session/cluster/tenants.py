@@ -26,8 +26,8 @@ class Tenant(NamedTuple):
     span: Bounds
 
 
-def tenant_of(table: Table, texts: Sequence[str], settings: TypeSettings) -> Tenant:
-    """Parse one text for each column of the table's shard key, as an INSERT would parse a string literal.
+def tenant_of(table: Table, texts: Sequence[str | None], settings: TypeSettings) -> Tenant:
+    """Parse one text for each column of the table's shard key, as an INSERT would parse a string literal or NULL.
 
     Raises QueryError 42809 if the table has no shard key, 22023 for a wrong number of texts, and the errors of the
     columns' types. An enum's label needs the `settings` of a session.
@@ -45,7 +45,7 @@ def tenant_of(table: Table, texts: Sequence[str], settings: TypeSettings) -> Ten
         )
     values = []
     for column, text in zip(columns, texts, strict=True):
-        value = input_function(column.type_oid, settings, column.typmod)(text)
+        value = None if text is None else input_function(column.type_oid, settings, column.typmod)(text)
         values.append(apply_typmod(column.type_oid, column.typmod, value, explicit=False))
     prefix = shard_key_prefix(values, shard_key_types(table, shard_key))
     return Tenant(values, (prefix, prefix_end(prefix)))
