@@ -34,12 +34,15 @@ API = {
         "StorageError",
         "Reaction",
     ],
+    "shardforge.pool": ["use_tenant"],
+    "shardforge.pool.psycopg": ["TenantPool", "AsyncTenantPool"],
+    "shardforge.pool.sqlalchemy": ["TenantQueuePool", "AsyncTenantQueuePool"],
     "shardforge.testing": ["cluster", "Cluster"],
     "shardforge.testing.plugin": ["shardforge_cluster", "shardforge_db", "shardforge_url"],
 }
-TWINS = {"AsyncClient": "Client"}
+TWINS = {"AsyncClient": "Client", "AsyncTenantPool": "TenantPool"}
 """Classes that repeat the methods of another one as coroutines. Those methods are shown once."""
-INTERNAL = {"Client.operate", "AsyncClient.call"}
+INTERNAL = {"Client.operate", "AsyncClient.call", "TenantQueuePool.connect"}
 """Methods that only ShardForge's own commands call. They are not part of the public API."""
 WIDTH = 88
 

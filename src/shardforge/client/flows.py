@@ -7,13 +7,13 @@ psycopg's cursors lack.
 from __future__ import annotations
 
 import asyncio
-import select
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from random import SystemRandom
 from typing import Any
 
+from shardforge.scheduler.readiness import becomes_ready, is_ready
 from shardforge.unpatched import perf_counter, sleep
 
 type Wait = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
@@ -37,13 +37,6 @@ def seconds_until(deadline: float | None) -> float | None:
 def back_off(failures: int, seconds_max: float) -> Flow[None]:
     """Sleep for a random time whose upper bound doubles with each failure."""
     yield SystemRandom().uniform(0, max(min(2 ** min(failures, 20) / 1000, seconds_max), 0.0))
-
-
-def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
-    """Wait until a socket is readable, or writable if `writes` is set. Returns False on timeout."""
-    poll = select.poll()
-    poll.register(socket, select.POLLIN | select.POLLOUT if writes else select.POLLIN)
-    return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
 def run[T](flow: Flow[T]) -> T:
@@ -72,7 +65,7 @@ async def run_async[T](flow: Flow[T]) -> T:
         while True:
             wait = flow.send(value)
             if isinstance(wait, tuple):
-                value = await _ready(*wait)
+                value = await becomes_ready(*wait)
             elif isinstance(wait, float):
                 await sleep(wait)
             else:
@@ -82,18 +75,3 @@ async def run_async[T](flow: Flow[T]) -> T:
         return result
     finally:
         flow.close()
-
-
-async def _ready(socket: int, writes: bool, seconds: float | None) -> bool:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(socket, ready.set)
-    if writes:
-        loop.add_writer(socket, ready.set)
-    try:
-        async with asyncio.timeout(seconds):
-            return await ready.wait()
-    except TimeoutError:
-        return False
-    finally:
-        loop.remove_reader(socket)
-        loop.remove_writer(socket)

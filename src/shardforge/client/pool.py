@@ -29,12 +29,13 @@ from psycopg.pq.abc import PGconn, PGresult
 
 from shardforge import errors
 from shardforge.client.calls import Target, closed, not_connected, unanswered
-from shardforge.client.flows import Flow, back_off, is_ready, seconds_until
+from shardforge.client.flows import Flow, back_off, seconds_until
 from shardforge.client.values import Values
 from shardforge.config import split_address
 from shardforge.encoding import kept
 from shardforge.errors import DatabaseError, NetworkError, QueryError, Reaction
 from shardforge.rpc.refusals import decode_error
+from shardforge.scheduler.readiness import is_ready
 from shardforge.unpatched import Socket, perf_counter
 
 CALLS_MAX: Final = 32

@@ -1,0 +1,211 @@
+"""Pools for psycopg. They need psycopg_pool, which the extra `shardforge[pool]` installs.
+
+psycopg_pool has no public way to choose an idle connection, so these override the method that its own null pools
+override. The extra therefore pins its minor version.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextvars import ContextVar
+from inspect import isawaitable
+from math import inf
+from typing import Any, Final
+
+from psycopg import AsyncConnection, Connection
+from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolTimeout
+
+from shardforge.pool.checkout import RESTARTED_BY_FORK, SIZE, Checkouts, blocking, parameters_for, run_now
+from shardforge.pool.queries import AnyConnection, Wait
+from shardforge.pool.routing import REFRESH_SECONDS, Request
+from shardforge.pool.tenants import use_tenant
+from shardforge.scheduler.readiness import becomes_ready, is_ready
+from shardforge.unpatched import perf_counter
+
+LOGIN_SECONDS: Final = 0.25
+"""How long a request waits for a new connection to its leader, before it takes an idle one to another process."""
+
+_request: Final[ContextVar[Request]] = ContextVar("request")
+
+
+class TenantPool(ConnectionPool[Connection[Any]]):
+    """A thread-safe `psycopg_pool.ConnectionPool` that prefers a connection to the tenant's leader.
+
+        TenantPool(conninfo, table="task", refresh_seconds=5, min_size=1, max_size=20)
+
+    `table` is any table with the shard key. A moved leader is noticed within `refresh_seconds`. `max_size` limits the
+    connections to all processes together. The other arguments are those of `ConnectionPool`, and `connect_timeout`
+    defaults to 5 s. The pool opens at its first use, and starts empty in a forked process.
+    """
+
+    def __init__(self, conninfo: Any = "", *, table: str, refresh_seconds: float = REFRESH_SECONDS, **options: Any):
+        self._arguments = conninfo, table, refresh_seconds, _with_defaults(options)
+        self._initialize()
+        RESTARTED_BY_FORK.add(self)
+        if options.get("open"):
+            self.open()
+
+    def _initialize(self) -> None:
+        conninfo, table, refresh_seconds, options = self._arguments
+        super().__init__(conninfo, **options)
+        self._routing = _Routing(self, table, refresh_seconds, blocking(is_ready), run_now)
+
+    def _restart(self) -> None:
+        if not self.closed:
+            self._initialize()
+
+    @contextmanager
+    def connection(  # type: ignore[override]
+        self, tenant: object = None, timeout: float | None = None
+    ) -> Iterator[Connection[Any]]:
+        """Lend a connection to a block, which then commits or rolls back. See `use_tenant`, which sets the default."""
+        with ExitStack() as stack:
+            with nullcontext() if tenant is None else use_tenant(tenant):
+                connection = stack.enter_context(super().connection(timeout))
+            yield connection
+
+    def getconn(self, timeout: float | None = None) -> Connection[Any]:
+        """Take a connection for the tenant of `use_tenant`. Return it with `putconn`."""
+        if self.closed:
+            self.open()
+        return run_now(self._routing.checkouts.check_out(_Source[Connection[Any]](self, super().getconn, timeout)))
+
+    def putconn(self, conn: Connection[Any]) -> None:
+        """Return a connection that `getconn` has lent."""
+        if conn in self._routing.checkouts.links or getattr(conn, "_pool", None) is not self:  # else it is the parent's
+            super().putconn(conn)
+
+    def _get_ready_connection(self, timeout: float | None) -> Connection[Any] | None:
+        return super()._get_ready_connection(timeout) if self._routing.choose(self) else None
+
+
+class AsyncTenantPool(AsyncConnectionPool[AsyncConnection[Any]]):
+    """Like `TenantPool`, for asyncio. It extends `psycopg_pool.AsyncConnectionPool`."""
+
+    def __init__(self, conninfo: Any = "", *, table: str, refresh_seconds: float = REFRESH_SECONDS, **options: Any):
+        self._arguments = conninfo, table, refresh_seconds, _with_defaults(options)
+        self._initialize()
+        RESTARTED_BY_FORK.add(self)
+
+    def _initialize(self) -> None:
+        conninfo, table, refresh_seconds, options = self._arguments
+        super().__init__(conninfo, **options)
+        self._routing = _Routing(self, table, refresh_seconds, becomes_ready, lambda steps: steps)
+
+    def _restart(self) -> None:
+        if not self.closed:
+            self._initialize()
+
+    @asynccontextmanager
+    async def connection(  # type: ignore[override]
+        self, tenant: object = None, timeout: float | None = None
+    ) -> AsyncIterator[AsyncConnection[Any]]:
+        """See `TenantPool.connection`."""
+        async with AsyncExitStack() as stack:
+            with nullcontext() if tenant is None else use_tenant(tenant):
+                connection = await stack.enter_async_context(super().connection(timeout))
+            yield connection
+
+    async def getconn(self, timeout: float | None = None) -> AsyncConnection[Any]:
+        """See `TenantPool.getconn`."""
+        if self.closed:
+            await self.open()
+        return await self._routing.checkouts.check_out(_Source[AsyncConnection[Any]](self, super().getconn, timeout))
+
+    async def _get_ready_connection(self, timeout: float | None) -> AsyncConnection[Any] | None:
+        return await super()._get_ready_connection(timeout) if self._routing.choose(self) else None
+
+
+type _Pool = TenantPool | AsyncTenantPool
+
+
+def _with_defaults(options: dict[str, Any]) -> dict[str, Any]:
+    return {"min_size": 1, "max_size": max(SIZE, options.get("min_size", 0)), **options, "open": False}
+
+
+async def _result[T](value: T | Awaitable[T]) -> T:
+    return await value if isawaitable(value) else value
+
+
+class _Routing:
+    """Chooses a pool's idle connections, and replaces its `connection_class` to direct the new ones."""
+
+    def __init__(self, pool: Any, table: str, refresh_seconds: float, wait: Wait, run: Callable[[Any], Any]) -> None:
+        self.checkouts = Checkouts(table, refresh_seconds, wait)
+        self._run = run
+        self._wanted: deque[str | None] = deque(maxlen=pool.max_size)
+        """The addresses for the next connections, which the pool opens in the background."""
+        self._connection_class, pool.connection_class = pool.connection_class, self
+
+    def choose(self, pool: _Pool) -> bool:
+        """Move the best idle connection to the front, or return False to wait for a new one. The pool is locked."""
+        idle: deque[Any] = pool._pool
+        request, links = _request.get(), self.checkouts.links
+        # The pool opens one connection at a time, and keeps retrying it while the servers are full.
+        has_room = pool._nconns < pool.max_size and not (idle and pool._growing)
+        place = self.checkouts.router.pick(request, [links[one] for one in idle], has_room=has_room)
+        if request.opens:
+            self._wanted.append(request.wanted)
+        if place is None:
+            return not (request.has_spare and request.opens)
+        chosen = idle[place]
+        del idle[place]
+        idle.appendleft(chosen)
+        if request.opens:
+            chosen._expire_at = -inf  # the pool replaces it when it is returned
+        return True
+
+    def connect(self, conninfo: str, **options: Any) -> Any:
+        """Open a connection, in place of the connection class's method."""
+        wanted = None
+        with suppress(IndexError):
+            wanted = self._wanted.pop()
+        return self._run(self.checkouts.connect(_Dialer(self._connection_class, conninfo, options), wanted))
+
+
+class _Dialer:
+    def __init__(self, connection_class: Any, conninfo: str, options: dict[str, Any]) -> None:
+        self._connection_class, self._conninfo, self._options = connection_class, conninfo, options
+
+    async def open(self, address: str | None) -> AnyConnection:
+        given = self._options if "connect_timeout" in self._options else self._conninfo
+        options = self._options | parameters_for(address, given)
+        opened: AnyConnection = await _result(self._connection_class.connect(self._conninfo, **options))
+        return opened
+
+    async def close(self, opened: AnyConnection) -> None:
+        await _result(opened.close())
+
+    def unwrap(self, opened: AnyConnection) -> AnyConnection:
+        return opened
+
+
+class _Source[C: AnyConnection]:
+    def __init__(self, pool: Any, getconn: Callable[[float], Any], timeout: float | None) -> None:
+        self._pool, self._getconn = pool, getconn
+        self._timeout: float = pool.timeout if timeout is None else timeout
+        self._deadline = perf_counter() + self._timeout
+
+    async def get(self, request: Request) -> C:
+        seconds = self._deadline - perf_counter()
+        request.has_spare = request.may_open and request.wanted is not None and bool(self._pool._pool)
+        token = _request.set(request)
+        try:
+            held: C = await _result(self._getconn(min(seconds / 2, LOGIN_SECONDS) if request.has_spare else seconds))
+        except PoolTimeout:
+            raise PoolTimeout(f"couldn't get a connection after {self._timeout:.2f} sec") from None
+        finally:
+            _request.reset(token)
+        return held
+
+    async def put(self, held: C) -> None:
+        await _result(self._pool.putconn(held))
+
+    async def discard(self, held: C) -> None:
+        held.pgconn.finish()  # with `close_returns`, `close` would return it to the pool
+        await self.put(held)
+
+    def unwrap(self, held: C) -> AnyConnection:
+        return held
