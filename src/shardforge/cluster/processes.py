@@ -72,7 +72,7 @@ def stand_in_settings(config: Config, port: int, first_port: int) -> Config:
 def ports_of_neighbours(addresses: Mapping[int, str], first: int, first_port: int) -> set[int]:
     """Return the ports of the members on the host of `first`, which listens on `first_port`.
 
-    A stand-in must not take one of them, because that member may only be down, and would then fail to start.
+    No new socket may take one of them, because that member may only be down, and would then fail to start.
     """
     known = {node: split_address(address) for node, address in addresses.items() if address}
     host, public = known.get(first, ("", 0))

@@ -69,7 +69,11 @@ class TenantQueuePool(QueuePool):
         else:
             event.listen(options["dialect"], "do_connect", _direct)
         self._creator_arguments = creator, table, refresh_seconds
-        self._options = options | {"pool_size": pool_size, "max_overflow": max_overflow, "use_lifo": False}
+        self._options: dict[str, Any] = options | {
+            "pool_size": pool_size,
+            "max_overflow": max_overflow,
+            "use_lifo": False,
+        }
         self._restart()
         self._options |= {"events": None, "_dispatch": None}  # the listeners stay registered
         RESTARTED_BY_FORK.add(self)
@@ -111,9 +115,9 @@ class _Creator:
     def __init__(self, arguments: tuple[Any, str, float], checkouts: Checkouts, dialect: Any) -> None:
         self.arguments, self._checkouts, self._dialect = arguments, checkouts, dialect
 
-    def __call__(self, entry: ConnectionPoolEntry) -> Any:
+    def __call__(self, rec: ConnectionPoolEntry) -> Any:
         source = _source.get()
-        dialer = _Dialer(self.arguments[0], entry, self._dialect)
+        dialer = _Dialer(self.arguments[0], rec, self._dialect)
         return run_now(self._checkouts.connect(dialer, None if source is None else source.target))
 
 

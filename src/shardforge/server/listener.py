@@ -22,7 +22,7 @@ import logging
 import resource
 import socket
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, Protocol, cast
@@ -227,10 +227,10 @@ class Listener:
         name = self._sockets[0].getsockname()
         return name[0], name[1]
 
-    def open_direct_port(self) -> int:
+    def open_direct_port(self, avoided: Container[int]) -> int:
         """Listen on a second port too, whose clients are never handed over. It is the next free one.
 
-        Returns its distance from the first port, or 0 if it cannot be opened.
+        Returns its distance from the first port, which is none of `avoided`, or 0 if it cannot be opened.
         """
         if not self._sockets:
             return 0
@@ -238,6 +238,8 @@ class Listener:
         first: int = names[0][1][1]
         if not self._direct_port:
             for port in range(first + 1, min(first + DIRECT_PORTS_MAX, 2**16)):
+                if port - first in avoided:
+                    continue
                 infos = [(family, socket.SOCK_STREAM, 0, "", (name[0], port, *name[2:])) for family, name in names]
                 with contextlib.suppress(OSError):
                     self.listen_on(open_sockets(infos))

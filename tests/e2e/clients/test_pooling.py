@@ -254,6 +254,49 @@ def test_an_address_that_leads_to_another_cluster_is_not_used(kind, dsn, admin, 
             until(lambda: client.pids([1, 2, 3]) and "belongs to another cluster" in caplog.text)
 
 
+def test_a_node_without_a_majority_is_not_used(monkeypatch, caplog) -> None:
+    async def outdated(*given: Any) -> Answer:
+        return (await look_up(*given))._replace(address=nodes.node_address(cut_off))
+
+    def offers_stale_reads() -> bool:
+        with psycopg.connect(nodes.node_dsn(cut_off)) as connection:
+            return connection.info.parameter_status("in_hot_standby") == "on"
+
+    look_up = queries.look_up
+    monkeypatch.setattr(queries, "look_up", outdated)
+    with cluster_in_process(nodes=3) as nodes:
+        with psycopg.connect(nodes.dsn, autocommit=True) as connection:
+            connection.execute(SCHEMA.encode())
+        cut_off = nodes.serving % 3 + 1
+        nodes.partition({cut_off})
+        until(offers_stale_reads)
+        with closing(Client("psycopg", nodes.node_dsn(nodes.serving))) as client:
+            until(lambda: client.nodes([1]) != [cut_off] and "serves only stale reads" in caplog.text)
+        nodes.heal()
+
+
+async def test_a_cancelled_checkout_loses_no_connection(dsn, admin, monkeypatch) -> None:
+    async def endless(connection: Any, *_: Any) -> None:
+        connection.pgconn.send_query(b"SELECT 1")
+        looking_up.set()
+        await asyncio.Event().wait()
+
+    async def block() -> None:
+        async with pool.connection(1) as connection:
+            await connection.execute("SELECT 1")
+
+    looking_up = asyncio.Event()
+    async with AsyncTenantPool(dsn, table="task", max_size=1) as pool:
+        monkeypatch.setattr(queries, "look_up", endless)
+        task = asyncio.create_task(block())
+        await looking_up.wait()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        monkeypatch.undo()
+        await block()
+
+
 FORK = """
 import os, sys, sqlalchemy
 from psycopg.conninfo import conninfo_to_dict

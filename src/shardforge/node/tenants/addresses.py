@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from shardforge.cluster.processes import ports_of_neighbours
 from shardforge.config.values import join_address, split_address
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -61,4 +62,6 @@ class ClientAddresses:
 
     async def _on_direct_port(self, _: None) -> int:
         listener = self._server.listener
-        return 0 if listener is None or listener.hand_on is None else listener.open_direct_port()
+        if listener is None or listener.hand_on is None:
+            return 0
+        return listener.open_direct_port(ports_of_neighbours(dict(self._peering.book.nodes), self._node, 0))
