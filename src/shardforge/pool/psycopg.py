@@ -143,8 +143,9 @@ class _Routing:
         """Move the best idle connection to the front, or return False to wait for a new one. The pool is locked."""
         idle: deque[Any] = pool._pool
         request, links = _request.get(), self.checkouts.links
-        # The pool opens one connection at a time, and keeps retrying it while the servers are full.
-        has_room = pool._nconns < pool.max_size and not (idle and pool._growing)
+        if idle and pool._growing:  # it opens one at a time, and keeps retrying that one while the servers are full
+            request.may_open = False
+        has_room = pool._nconns < pool.max_size
         place = self.checkouts.router.pick(request, [links[one] for one in idle], has_room=has_room)
         if request.opens:
             self._wanted.append(request.wanted)
