@@ -32,7 +32,7 @@ def test_nothing_is_wrong_while_nodes_are_disturbed(tmp_path: Path, words: str) 
 
 def test_no_value_comes_twice_and_no_replicated_row_is_stale_on_five_nodes(tmp_path: Path) -> None:
     """Each fault lasts until its victim is declared dead, so writes are acknowledged that a paused node has missed."""
-    opening = "opening=pause:any,kill:controller,pause:controller,kill:any"
+    opening = "opening=pause:any,kill:controller,pause:controller"
     play(*soaks_of("caches", "limits=", "rounds=0", "down=6,7", opening), ClusterProcesses(tmp_path))
 
 

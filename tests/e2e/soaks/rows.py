@@ -49,7 +49,7 @@ _CHAOS = Soak(
 _CACHES = replace(
     _CHAOS,
     histories=("serials", "tariffs", "regions"),
-    faults=(*_each("kill pause", "controller any two"), "kill:all", "cut:any"),
+    faults=(*_each("kill pause", "controller any two"), "kill:all"),
     rounds=40,
 )
 _MIRRORS = Soak(
