@@ -9,8 +9,6 @@ Source: PostgreSQL 15, src/backend/commands/sequence.c.
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
@@ -119,29 +117,22 @@ async def change_sequence(ddl: Ddl, sequence: Sequence, options: list[Node]) -> 
                 detail=f'Sequence "{sequence.name}" is linked to table "{_owner_name(ddl, sequence)}".',
             )
         changed = replace(changed, owned_by=_owner(ddl, changed, given["owned_by"]))
-    position = await _position(ddl, sequence)
+    position = await ddl.store.sequences.position(sequence)
     if "restart" in given:
         value = changed.start if given["restart"] is None else integer_of(given["restart"])
         check_restart(changed, value)
         position = codec.Position(value, called=False)
-    elif position is not None:
+    else:
         check_restart(changed, position.last)
     changed = replace(changed, version=sequence.version + 1)
-    await ddl.put(await restarted(ddl, changed, position))
+    is_at_start = not position.called and position.last == changed.start
+    await ddl.put(await restarted(ddl, changed, None if is_at_start else position))
 
 
 def _owner_name(ddl: Ddl, sequence: Sequence) -> str:
     assert sequence.owned_by is not None, "an identity sequence has an owner"
     table = ddl.existing_table(sequence.owned_by[0])  # an owned sequence is dropped with its table
     return table.name
-
-
-async def _position(ddl: Ddl, sequence: Sequence) -> codec.Position | None:
-    """The sequence's last used value, not counting values reserved in advance. None if it has never been used."""
-    position: Any = await ddl.store.sequences.position(sequence)
-    if not position.called and position.last == sequence.start:
-        return None
-    return codec.Position(position.last, position.called)
 
 
 async def restarted(ddl: Ddl, sequence: Sequence, position: codec.Position | None) -> Sequence:

@@ -120,3 +120,14 @@ async def test_inserts_and_copies_on_both_nodes_get_different_values_while_it_is
         await altering.execute(chance.choice(["COMMIT", "ROLLBACK"]))
     await writing
     assert await altering.fetchval("SELECT count(*) - count(DISTINCT id) FROM t") == 0
+
+
+async def test_a_new_start_does_not_move_a_sequence_that_was_never_used():
+    async with pair() as both:
+        client = await both.connect()
+        await client.execute("CREATE SEQUENCE s; ALTER SEQUENCE s START 100")
+        with pytest.raises(asyncpg.InvalidParameterValueError, match=r"RESTART value \(1\) cannot be less than"):
+            await client.execute("ALTER SEQUENCE s MINVALUE 5")
+        assert await client.fetchval(NEXT) == 1
+        await client.execute("ALTER SEQUENCE s RESTART")
+        assert await client.fetchval(NEXT) == 100
