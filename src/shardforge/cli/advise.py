@@ -20,12 +20,12 @@ def advise(
         str | None, typer.Option(metavar="NAME", help="The tenant table, or the tenant column if there is no table.")
     ] = None,
 ) -> None:
-    """Print SQL that shards a database by tenant, with reasons and costs. It changes nothing."""
+    """Print SQL that sets shard keys, replicated tables and sequence caches, with reasons and costs."""
     import psycopg  # imported lazily to keep other commands fast
 
     from shardforge.config import libpq
     from shardforge.migration.servers import error_of
-    from shardforge.tenancy import advice, catalog, ownership, script
+    from shardforge.tenancy import catalog, ownership, script
 
     try:
         with libpq.connect(remote.dsn(dsn), is_foreign=bool(dsn), client_encoding="UTF8") as connection:
@@ -33,5 +33,4 @@ def advise(
             database = catalog.read_database(lambda query: connection.execute(query.encode()).fetchall())
     except psycopg.Error as error:
         fail(error_of(error, "cannot read the schema"))
-    tenancy = ownership.tenancy_of(database, tenant)
-    typer.echo(script.NO_TENANT if tenancy is None else script.script_of(advice.advise(database, tenancy)))
+    typer.echo(script.script_of(database, ownership.tenancy_of(database, tenant)))

@@ -6,7 +6,8 @@
     references  which columns hold the values of a key
     ownership   chooses the tenant table, and says how the rows of each table belong to a tenant
     advice      decides which tables get a shard key, and at what price
-    script      prints that as SQL, for `shardforge advise`
+    bottlenecks decides which shared tables are replicated, and which sequences get a cache
+    script      prints both as SQL, for `shardforge advise`
 
     database = catalog.read_database(lambda query: connection.execute(query.encode()).fetchall())
     tenancy = ownership.tenancy_of(database)

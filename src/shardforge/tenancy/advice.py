@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from typing import Final, NamedTuple
 
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.tenancy.model import Column, Database, Distribution, ForeignKey, Index, Table
+from shardforge.tenancy.model import REPLICATED, Column, Database, Distribution, ForeignKey, Index, Table
 from shardforge.tenancy.naming import is_named_after, names_tenant
 from shardforge.tenancy.ownership import Tenancy
 
@@ -75,6 +75,8 @@ def _objection(table: Table, column: Column, family: str) -> str:
     if table.shard_key:
         current = ", ".join(map(quote_identifier, table.shard_key))
         return f"it is already sharded by ({current}); after RESET (shard_key), it could be sharded by {name}"
+    if table.sharding == REPLICATED:
+        return f"it is replicated; after RESET (sharding), it could be sharded by {name}"
     if column.obstacle:
         return f"{name} cannot be a shard key, because {column.obstacle}"
     if column.family != family:

@@ -7,16 +7,16 @@ number of tables. The statistics of a column are missing if the role may not rea
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.replication.moves import MOVE
 from shardforge.sql.stored.layouts import LABEL_PROVIDER, is_shard_key_type, shard_key_names
-from shardforge.tenancy.model import Column, Database, Distribution, ForeignKey, Index, Table
+from shardforge.tenancy.model import Activity, Column, Database, Distribution, ForeignKey, Index, Sequence, Table
 
-type Ask = Callable[[str], Sequence[tuple[Any, ...]]]
+type Ask = Callable[[str], Iterable[tuple[Any, ...]]]
 """Runs a query, and returns its rows."""
 
 _USER_TABLES: Final = f"""
@@ -45,6 +45,14 @@ _INDEXES: Final = f"""
 _FOREIGN_KEYS: Final = """
     SELECT conrelid, conname, conkey, confrelid, confkey FROM pg_catalog.pg_constraint
     WHERE contype = 'f' AND conparentid = 0"""
+_SEQUENCES: Final = """
+    SELECT refobjid, refobjsubid, relname, seqcache, seqmin, seqmax, seqincrement
+    FROM pg_catalog.pg_sequence JOIN pg_catalog.pg_class s ON s.oid = seqrelid
+    JOIN pg_catalog.pg_depend ON objid = s.oid
+    WHERE classid = 'pg_catalog.pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i')"""
+_ACTIVITY: Final = """
+    SELECT relid, seq_scan + coalesce(idx_scan, 0), n_tup_ins, n_tup_upd + n_tup_del, n_live_tup
+    FROM pg_catalog.pg_stat_user_tables"""
 _PARENTS: Final = "SELECT inhrelid, inhparent FROM pg_catalog.pg_inherits ORDER BY inhseqno"
 _LABELS: Final = f"""
     SELECT nspname, label FROM pg_catalog.pg_seclabel JOIN pg_catalog.pg_namespace n ON n.oid = objoid
@@ -81,6 +89,10 @@ def read_database(ask: Ask) -> Database:
         if oid in relations:
             columns = _named(relations[oid], [int(number) for number in numbers.split()[:count]])
             indexes[oid].append(Index(name, columns, unique, primary))
+    sequences: dict[int, list[Sequence]] = defaultdict(list)
+    for oid, number, name, cache, low, high, step in ask(_SEQUENCES):
+        if oid in relations and number in relations[oid].names:
+            sequences[oid].append(Sequence(name, relations[oid].names[number], cache, (high - low) // abs(step) + 1))
     partitions: dict[int, list[Table]] = defaultdict(list)
     for oid, top in tops.items():
         if oid != top:
@@ -92,6 +104,8 @@ def read_database(ask: Ask) -> Database:
             parents=tuple(relations[tops[parent]].table.name for parent in parents[oid]),
             partitions=tuple(partitions[oid]),
             rows=_total_rows(relation.table, partitions[oid]),
+            sequences=tuple(sorted(sequences[oid])),
+            activity=_total_activity(relation.table, partitions[oid]),
         )
         for oid, relation in relations.items()
         if tops[oid] == oid
@@ -103,6 +117,7 @@ def read_database(ask: Ask) -> Database:
 def _relations(ask: Ask) -> dict[int, _Relation]:
     """Read the tables and partitions with their columns, in the order of their names."""
     found: dict[int, _Relation] = {}
+    activities = {oid: Activity(*counts) for oid, *counts in ask(_ACTIVITY)}
     for oid, schema, name, is_partitioned, is_partition, rows, pairs in sorted(ask(_TABLES), key=lambda row: row[1:3]):
         options = dict(pair.split("=", 1) for pair in pairs or ())
         table = Table(
@@ -112,6 +127,8 @@ def _relations(ask: Ask) -> dict[int, _Relation]:
             rows=None if is_partitioned or rows < 0 else round(rows),
             shard_key=tuple(shard_key_names(options["shard_key"])) if "shard_key" in options else (),
             sharding=options.get("sharding", ""),
+            is_partitioned=is_partitioned,
+            activity=Activity() if is_partitioned else activities.get(oid, Activity()),
         )
         found[oid] = _Relation(table, {}, is_partition)
     distributions = {tuple(place): Distribution(nulls, top or 0.0) for *place, nulls, top in ask(_STATISTICS)}
@@ -154,7 +171,7 @@ def _top(oid: int, relations: dict[int, _Relation], parents: dict[int, list[int]
     return oid
 
 
-def _named(relation: _Relation, numbers: Sequence[int]) -> tuple[str, ...]:
+def _named(relation: _Relation, numbers: Iterable[int]) -> tuple[str, ...]:
     return tuple(relation.names.get(number, "") for number in numbers)
 
 
@@ -167,3 +184,7 @@ def _distinct(keys: list[ForeignKey], columns: list[str]) -> tuple[ForeignKey, .
 def _total_rows(table: Table, partitions: list[Table]) -> int | None:
     known = [one.rows for one in (table, *partitions) if one.rows is not None]
     return sum(known) if known else None
+
+
+def _total_activity(table: Table, partitions: list[Table]) -> Activity:
+    return Activity(*map(sum, zip(*(one.activity for one in (table, *partitions)), strict=True)))

@@ -5,10 +5,12 @@ A table is identified by its schema-qualified, quoted name, and a column by its 
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.quoting import quote_qualified
+
+REPLICATED: Final = "replicated"
 
 
 class Distribution(NamedTuple):
@@ -54,6 +56,26 @@ class ForeignKey(NamedTuple):
     target_columns: tuple[str, ...]
 
 
+class Sequence(NamedTuple):
+    """The sequence of a serial or identity column. It is in the schema of its table."""
+
+    bare_name: str
+    column: str
+    cache: int
+    values: int
+    """How many values lie between its bounds."""
+
+
+class Activity(NamedTuple):
+    """The server's counters for a table, since they were last reset."""
+
+    scans: int = 0
+    inserted: int = 0
+    changed: int = 0
+    """The rows that were updated or deleted."""
+    live: int = 0
+
+
 class Table(NamedTuple):
     """A table. A partitioned table stands for all its partitions, and also has their foreign keys."""
 
@@ -71,11 +93,19 @@ class Table(NamedTuple):
     """The tables that it inherits from."""
     partitions: tuple[Table, ...] = ()
     """The partitions at all levels. Only those that store rows have an estimate."""
+    is_partitioned: bool = False
+    sequences: tuple[Sequence, ...] = ()
+    activity: Activity = Activity()
 
     @property
     def name(self) -> str:
         """The schema-qualified, quoted name."""
         return quote_qualified(self.schema, self.bare_name)
+
+    @property
+    def size(self) -> int:
+        """The larger of the two estimates of its rows, either of which may be missing or outdated."""
+        return max(self.rows or 0, self.activity.live)
 
     @property
     def primary_key(self) -> tuple[str, ...]:

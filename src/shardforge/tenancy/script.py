@@ -9,37 +9,65 @@ import textwrap
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.stored.layouts import LABEL_PROVIDER, shard_key_text
-from shardforge.tenancy.advice import Advice, Proposal, distribution_of
-from shardforge.tenancy.model import ForeignKey, Index
+from shardforge.tenancy.advice import Advice, Proposal, advise, distribution_of
+from shardforge.tenancy.bottlenecks import CACHE, Bottlenecks, SharedTable, bottlenecks_of
+from shardforge.tenancy.model import REPLICATED, Database, ForeignKey, Index, Sequence, Table
 from shardforge.tenancy.ownership import Tenancy
 
-NO_TENANT: Final = """\
+_NO_TENANT: Final = """\
 -- No tenant was found: no table is referenced like one, and no column is named like one.
 -- The tables need no shard key to be split across the nodes.
 -- If the application does have tenants, name their table with --tenant."""
 _HOW_TO_RUN: Final = """\
 -- Run this script on ShardForge as the owner of the tables, and not in one transaction: each lock lasts until COMMIT.
--- Reads and writes continue, and no column, key or index definition changes. RESET (shard_key) undoes a step.
+-- Reads and writes continue, and no column, key or index definition changes."""
+_ABOUT_KEYS: Final = """\
+-- RESET (shard_key) undoes a shard key.
 -- A global index lacks the shard key, so its entries are spread by hash: writing one usually involves a second
 -- shard, and a range scan of it reads every bucket."""
+_ABOUT_REPLICATED: Final = """\
+-- Each process caches the rows of a replicated table, so queries and foreign key checks read it without a message.
+-- In return, each write to it waits for all processes, and for up to six seconds if one of them does not respond.
+-- Skip a table if the counts below are not from a typical load. RESET (sharding) undoes a step."""
+_ABOUT_CACHES: Final = f"""\
+-- With CACHE {CACHE}, each process takes that many values at once, instead of calling the controller for each.
+-- In return, values no longer increase in the order of the inserts, and a restart skips the cached ones.
+-- Skip a sequence if the application finds its newest rows by their values. CACHE 1 undoes a step."""
 _WIDTH: Final = 117
 _HOPS_MAX: Final = 6
 
 
-def script_of(advice: Advice) -> str:
+def script_of(database: Database, tenancy: Tenancy | None) -> str:
     """The whole script. It has no statement if the database already follows the advice."""
-    steps = [f"{_explanation(advice, one)}\n{set_shard_key(one)};" for one in advice.proposals]
-    steps += [
+    advice, found = None if tenancy is None else advise(database, tenancy), bottlenecks_of(database, tenancy)
+    replicated = {name for name, table in database.tables.items() if table.sharding == REPLICATED}
+    replicated.update(one.table.name for one in found.replicated)
+    sections = {
+        _ABOUT_KEYS: [] if advice is None else _key_steps(advice, replicated),
+        _ABOUT_REPLICATED: [f"{_replication(one)}\n{_set_replicated(one.table)};" for one in found.replicated],
+        _ABOUT_CACHES: [f"{_caching(*one)}\n{_set_cache(*one)};" for one in found.sequences],
+    }
+    steps = [text for about, section in sections.items() if section for text in (about, *section)]
+    opening = f"{_HOW_TO_RUN}\nSET statement_timeout = 0;" if steps else "-- There is nothing to change."
+    remarks = [] if advice is None else list(_remarks(advice))
+    if reasons := [f"  {one.table.name}: {one.objection}." for one in found.shared if one.objection]:
+        remarks.append(_comment("These shared tables are read often, but are better not replicated:", *reasons))
+    return "\n\n".join(
+        [_NO_TENANT if advice is None else _heading(advice), *_warnings(found), opening, *steps, *remarks]
+    )
+
+
+def _key_steps(advice: Advice, replicated: set[str]) -> list[str]:
+    steps = [f"{_explanation(advice, one, replicated)}\n{set_shard_key(one)};" for one in advice.proposals]
+    return steps + [
         _comment(
             f"New tables of schema {quote_identifier(schema)} that are created with this column get it as their key."
         )
         + f"\n{set_default(schema, column)};"
         for schema, column in advice.defaults.items()
     ]
-    opening = f"{_HOW_TO_RUN}\nSET statement_timeout = 0;" if steps else "-- There is nothing to change."
-    return "\n\n".join([_heading(advice), opening, *steps, *_remarks(advice)])
 
 
 def summary_of(advice: Advice) -> str:
@@ -55,7 +83,7 @@ def summary_of(advice: Advice) -> str:
 
 def set_shard_key(proposal: Proposal) -> str:
     """The statement that carries out a proposal."""
-    table = f"{_identifier(proposal.table.schema)}.{_identifier(proposal.table.bare_name)}"
+    table = _qualified(proposal.table.schema, proposal.table.bare_name)
     return f"ALTER TABLE {table} SET (shard_key = {_literal(shard_key_text([proposal.column.name]))})"
 
 
@@ -63,6 +91,14 @@ def set_default(schema: str, column: str) -> str:
     """The statement that sets a schema's default shard key."""
     label = _literal(f"shard_key={shard_key_text([column])}")
     return f"SECURITY LABEL FOR {LABEL_PROVIDER} ON SCHEMA {_identifier(schema)} IS {label}"
+
+
+def _set_replicated(table: Table) -> str:
+    return f"ALTER TABLE {_qualified(table.schema, table.bare_name)} SET (sharding = '{REPLICATED}')"
+
+
+def _set_cache(table: Table, sequence: Sequence) -> str:
+    return f"ALTER SEQUENCE {_qualified(table.schema, sequence.bare_name)} CACHE {CACHE}"
 
 
 def _printable(text: str, escape: str = "\\U{:08X}") -> str:
@@ -73,6 +109,10 @@ def _identifier(name: str) -> str:
     if name.isprintable():
         return quote_identifier(name)
     return "U&" + _printable(quote_identifier(name).replace("\\", "\\\\"), "\\+{:06X}")
+
+
+def _qualified(schema: str, name: str) -> str:
+    return f"{_identifier(schema)}.{_identifier(name)}"
 
 
 def _literal(text: str) -> str:
@@ -88,6 +128,25 @@ def _comment(*paragraphs: str) -> str:
     return "\n".join(f"-- {line}" for text in paragraphs for line in wrapper.wrap(_printable(text)))
 
 
+def _replication(shared: SharedTable) -> str:
+    table = shared.table
+    return _comment(
+        f"{table.name}: it belongs to no tenant, and has about {table.size:,} rows.",
+        f"  Reads and foreign key checks: {shared.uses:,}.",
+        f"  Rows written: {table.activity.inserted:,} inserted, {table.activity.changed:,} updated or deleted.",
+    )
+
+
+def _caching(table: Table, sequence: Sequence) -> str:
+    name, column = quote_qualified(table.schema, sequence.bare_name), quote_identifier(sequence.column)
+    return _comment(f"{name}: it fills {table.name} ({column}), which had {table.activity.inserted:,} inserts.")
+
+
+def _warnings(found: Bottlenecks) -> Iterator[str]:
+    if found.sequences:
+        yield _comment("WARNING: the steps with CACHE, at the end, change the order of generated ids.")
+
+
 def _heading(advice: Advice) -> str:
     rivals = advice.tenancy.rivals
     lines = [summary_of(advice)]
@@ -98,7 +157,7 @@ def _heading(advice: Advice) -> str:
     return _comment(*lines)
 
 
-def _explanation(advice: Advice, proposal: Proposal) -> str:
+def _explanation(advice: Advice, proposal: Proposal, replicated: set[str]) -> str:
     table = proposal.table
     lines = [f"{table.name}: {_reason(advice.tenancy, proposal)}.", f"  Rewrites: {_size(proposal)}."]
     if proposal.blocks_writers:
@@ -107,7 +166,7 @@ def _explanation(advice: Advice, proposal: Proposal) -> str:
         lines.append("  Lock: ACCESS EXCLUSIVE, briefly at the end.")
     lists = {
         "Global indexes": [_index(index) for index in proposal.global_indexes],
-        "Foreign keys that cross shards": [_key(key) for key in proposal.remote_keys],
+        "Foreign keys that cross shards": [_key(key) for key in proposal.remote_keys if key.target not in replicated],
         "Foreign keys that lack the tenant, and may cross shards": [_key(key) for key in proposal.unscoped_keys],
         "Partitions that keep their own layout": [
             one.name for one in table.partitions if one.shard_key or one.sharding

@@ -71,6 +71,30 @@ def test_each_step_has_its_reason_and_its_price(connection):
     assert "public.task SET" in hidden
 
 
+def test_a_load_brings_replicated_tables_and_caches(connection):
+    connection.execute(
+        tables("org", "currency", "counter")
+        + f"""CREATE TABLE sale (id bigint GENERATED ALWAYS AS IDENTITY, line smallserial,
+            {to("org")}, {to("currency")}, {to("counter")}) PARTITION BY HASH (id);
+        CREATE TABLE sale_0 PARTITION OF sale FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+        CREATE TABLE sale_1 PARTITION OF sale FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+        INSERT INTO org VALUES (1); INSERT INTO currency VALUES (1), (2); INSERT INTO counter VALUES (1), (2);
+        INSERT INTO sale (org_id, currency_id, counter_id) SELECT 1, 1, 1 FROM generate_series(1, 1200);
+        UPDATE counter SET x = 'more'"""
+    )
+    script = follow(connection)
+    assert (
+        "public.currency: it belongs to no tenant, and has about 2 rows. Reads and foreign key checks: 1,200."
+        " Rows written: 2 inserted, 0 updated or deleted."
+    ) in script
+    assert "public.counter: 2 rows were updated or deleted, against 1,200 reads." in script
+    assert "public.sale_id_seq: it fills public.sale (id), which had 1,200 inserts." in script
+    replicated = connection.execute("SELECT relname FROM pg_class WHERE 'sharding=replicated' = ANY (reloptions)")
+    assert replicated.fetchall() == [("currency",)]
+    caches = connection.execute("SELECT sequencename, cache_size FROM pg_sequences")
+    assert dict(caches.fetchall()) == {"sale_id_seq": 100, "sale_line_seq": 1}
+
+
 @pytest.mark.parametrize(
     ("key", "others"),
     [("bigint", ["int", "smallint"]), ("text", ["varchar(9)", "char(9)"]), ("uuid", ["uuid"]), ("code", ["int"])],
@@ -170,4 +194,4 @@ def test_thousands_of_tables_in_a_chain_give_a_script_of_linear_size():
     database = Database({one.name: one for one in found}, {})
     tenancy = tenancy_of(database)
     assert len(tenancy.paths) == 2000
-    assert len(script_of(advise(database, tenancy))) < 2000 * 250
+    assert len(script_of(database, tenancy)) < 2000 * 250
