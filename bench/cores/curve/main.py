@@ -44,6 +44,7 @@ from bench.setting import setting
 ROUND_SECONDS_MIN = 0.05
 ROUND_CORE_SECONDS = 0.75
 """Small clusters are cheap to simulate and vary more, so their rounds last until the cores have worked this long."""
+_METHOD = ("rounds", "seconds", "warm", "clients", "hop", "sync")
 
 
 def _options() -> Options:
@@ -77,9 +78,6 @@ def _options() -> Options:
     return options
 
 
-_METHOD = ("rounds", "seconds", "warm", "clients", "hop", "sync")
-
-
 def _demands(text: str, loads: list[str]) -> dict[str, float]:
     if "=" not in text:
         return dict.fromkeys(loads, float(text or 0))
@@ -92,8 +90,9 @@ def _demands(text: str, loads: list[str]) -> dict[str, float]:
 def _measure_cluster(name: str, options: Options, published: Mapping[str, str] | None, folder: Path) -> None:
     gc.disable()  # one core would be charged for collecting the garbage of all
     shape, world = options.clusters[name], World(Timing(options.hop / 1e3, options.sync / 1e3))
-    cluster = FoundedCluster(world, folder / "measured", even_layout(shape))
+    # The yardstick comes first, so that the large cluster need not idle through its elections.
     yardstick = FoundedCluster(world, folder / "yardstick", even_layout(Shape(REPLICAS, 1)))
+    cluster = FoundedCluster(world, folder / "measured", even_layout(shape))
     seconds = options.seconds or max(ROUND_SECONDS_MIN, ROUND_CORE_SECONDS / len(cluster.serving))
     schedule, missed = Schedule(options.warm, options.rounds, seconds, options.clients), []
     for load in options.loads:
