@@ -12,7 +12,7 @@ from shardforge.sql.catalog.sharing import sequence_cache
 from shardforge.sql.catalog.sharing.remote_locks import REQUEST
 from shardforge.sql.catalog.sharing.reserves import Reserve
 from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache
-from shardforge.sql.catalog.sharing.sequence_server import Action, SequenceServer
+from shardforge.sql.catalog.sharing.sequence_server import SEQUENCE, Action, SequenceServer
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.sql.session.shared.sequence_use import SequenceUse
@@ -158,6 +158,39 @@ async def test_setval_without_a_cache_takes_one_call_and_waits_for_no_other_proc
     assert (len(sent), locks.parcels) == (1, [])
 
 
+@pytest.mark.parametrize(
+    "ddl", ["GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO PUBLIC", "COMMENT ON SEQUENCE s IS 'a'"]
+)
+@given_by(run_scene)
+async def test_setval_does_not_wait_for_ddl_that_allows_nextval(cluster, *, ddl):
+    one, two, three = await clients_with_blocks(cluster)
+    await three.run("BEGIN", ddl)
+    assert await two.outcome("SET lock_timeout = 1000", "SELECT setval('s', 150)") == "ok"
+    assert await drawn(three, two, one) == [151, 251, 351]
+
+
+@as_scene
+async def test_setval_and_alter_sequence_wait_for_each_other(cluster):
+    one, two, three = await clients_with_blocks(cluster)
+    answer = cluster.hold(AskSequences, answers=True)
+    setting = await waiting(two.start("SELECT setval('s', 1000)"))
+    altering = await waiting(three.start("BEGIN", "ALTER SEQUENCE s CACHE 1"))
+    answer.release()
+    assert (await setting, await altering) == ("ok", "ok")
+    assert await drawn(three) == [1001]
+    setting = await waiting(two.start("SELECT setval('s', 2000)"))
+    await three.run("COMMIT")
+    assert await setting == "ok"
+    assert await drawn(one, two) == [2001, 2002]
+
+
+@as_scene
+async def test_setval_empties_a_block_that_was_filled_under_the_lock_of_ddl(cluster):
+    _, two, _ = await clients_with_blocks(cluster)
+    await two.run("BEGIN", "ALTER SEQUENCE s RESTART", NEXT, "SELECT setval('s', 50)")
+    assert await drawn(two) == [51]
+
+
 async def setval_empties_every_cache(cluster):
     one, two, three = await clients_with_blocks(cluster)
     await two.run("SELECT setval('s', 150)")
@@ -174,9 +207,19 @@ async def setval_waits_for_a_session_that_fetches_a_block(cluster):
     assert await drawn(one, three) == [2, 102]
 
 
-async def setval_empties_a_block_that_was_filled_under_its_own_lock(cluster):
-    _, two, _ = await clients_with_blocks(cluster)
-    await two.run("BEGIN", "ALTER SEQUENCE s RESTART", NEXT, "SELECT setval('s', 50)")
+async def nextval_waits_for_setval(cluster):
+    one, two, three = await clients_with_blocks(cluster)
+    answer = cluster.hold(AskSequences, answers=True, when=carries(Action.POSITION))
+    setting = await waiting(two.start("SELECT setval('s', 300)"))
+    drawing = await waiting(asyncio.create_task(three.value(NEXT)))
+    answer.release()
+    assert (await setting, await drawing) == ("ok", 301)
+    assert await drawn(one) == [401]
+
+
+async def setval_empties_the_block_of_a_temporary_sequence(cluster):
+    two = await cluster.session(2)
+    await two.run(f"CREATE TEMP SEQUENCE s {CACHED}", NEXT, "SELECT setval('s', 50)")
     assert await drawn(two) == [51]
 
 
@@ -280,8 +323,9 @@ _HOOK = "self._report_barred(table)"
 _KEPT = 'vars(store.services.client).setdefault("blocks", self._cache.blocks)'
 MUTANTS = {
     setval_empties_every_cache: (TableLocks.grant, _HOOK, "pass"),
-    setval_waits_for_a_session_that_fetches_a_block: (SequenceUse.locked, "SHARE_ROW_EXCLUSIVE", "ROW_EXCLUSIVE"),
-    setval_empties_a_block_that_was_filled_under_its_own_lock: (
+    setval_waits_for_a_session_that_fetches_a_block: (SequenceUse._with_empty_caches, "SHARE_ROW_", "ROW_"),
+    nextval_waits_for_setval: (SequenceUse._with_cache_lock, "ROW_EXCLUSIVE", "ACCESS_SHARE"),
+    setval_empties_the_block_of_a_temporary_sequence: (
         SequenceStore.set,
         "self._cache.invalidate(sequence.id)",
         "pass",
@@ -306,8 +350,8 @@ MUTANTS = {
     a_dead_process_returns_nothing_from_its_cache: (SequenceCache._is_trusted, "self._membership.held()", "True"),
     a_new_incarnation_has_no_cache: (
         SequenceStore.join,
-        "self._cache.invalidate)",
-        f"self._cache.invalidate); self._cache.blocks = {_KEPT}",
+        "self._cache.on_writers_barred)",
+        f"self._cache.on_writers_barred); self._cache.blocks = {_KEPT}",
     ),
     caches_are_empty_if_setval_s_process_dies_before_it_answers: (TableLocks.grant, _HOOK, "pass"),
     the_next_controller_starts_above_all_blocks: (
@@ -355,13 +399,26 @@ async def a_process_that_lags_behind_the_upgrade_invalidates_caches(cluster):
     assert 103 < values[0] == values[2] - 1 < values[1]
 
 
+async def setval_locks_the_sequence_itself_until_the_upgrade(cluster):
+    """Otherwise the nextval calls of release 0.6.0 would keep moving the position that setval expects."""
+    await upgrade_nodes(cluster, 2, 3)
+    one, two, three = await clients_with_sequence(cluster, CACHED)
+    assert await drawn(one) == [1]
+    answer = cluster.hold(SEQUENCE, answers=True)
+    setting = [await waiting(client.start("SELECT setval('s', 50)")) for client in (two, three)]
+    drawing = await waiting(asyncio.create_task(one.value(NEXT)))
+    answer.release()
+    assert await asyncio.gather(*setting, drawing) == ["ok", "ok", 51]
+
+
 UPGRADE_MUTANTS = {
     values_keep_one_order_until_the_upgrade: (SequenceStore._cache_of, "V0_7", "V0_6"),
     a_process_that_lags_behind_the_upgrade_invalidates_caches: (
         SequenceUse.locked,
         "may_be_cached(sequence)",
-        "self._process.instance.catalog.sequences._cache_of(sequence)",
+        "self._sequences._cache_of(sequence)",
     ),
+    setval_locks_the_sequence_itself_until_the_upgrade: (SequenceStore.lock_for_setval, "is None", "is False"),
 }
 
 

@@ -115,7 +115,7 @@ class SessionState(Process):
         self.stale = StaleReading(instance, settings, self._current_catalog, self.reader) if instance.is_stale else None
         """The state of stale reads, if the session's instance serves stale reads."""
         self.bulk = Chooser(instance.workers, settings.bulk_work)
-        self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
+        self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog, self._current_catalog))
         self.channels = SessionChannels(instance.channels, database, process_id, self._begin_for_channels)
         self._gaps = GapNotices(instance, self._viewer, self._current_catalog, self.notice)
         settings.follow_database(instance.catalog.current(database).database)

@@ -30,7 +30,7 @@ REMOVING: Final = TableLockMode.SHARE
 _OID_BITS: Final = 32
 _KEY_LOCKS: Final = 2
 _MARKS: Final = 3
-"""The bits above the oid distinguish the kinds of pseudo-oids. `check_lock` uses 0, and `builders_key` uses 1."""
+"""The bits above the oid distinguish the kinds of pseudo-oids. `check_lock` has 0, `builders_key` 1, `cache_lock` 4."""
 
 
 def key_lock(table: Table) -> int:

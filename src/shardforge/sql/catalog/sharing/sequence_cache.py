@@ -3,8 +3,8 @@
 A *block* is a run of values that the controller has issued to this process. All its sessions share it. Three rules keep
 a cached value from being returned after the sequence was set or altered:
 
-1. Such a change holds a lock that blocks the sequence's writers in every process (rule R7). A process drops its block
-   when it grants that lock, and starts no other until the lock is released.
+1. Such a change holds a lock in every process (rule R7): DDL on the sequence, and setval on its `cache_lock`. A process
+   drops its block when it grants either lock, and starts no other until the lock is released.
 2. A refill writes only to the block that requested it. If that block was dropped meanwhile, the values are lost.
 3. A block is used only under the process's lease, because a lock does not wait for a dead process (rule R8).
 """
@@ -26,6 +26,13 @@ from shardforge.txn.membership import Membership
 
 BLOCKS_MAX: Final = 50_000
 """The number of sequences for which a process caches values. Evicting a block leaves a gap in its sequence."""
+_CACHE_LOCKS: Final = 4 << 32
+"""The bits above the oid distinguish the kinds of pseudo-oids (see `replicated`)."""
+
+
+def cache_lock(oid: int) -> int:
+    """The pseudo-oid that setval locks against refills. A lock on the sequence would wait for GRANT and COMMENT."""
+    return -(_CACHE_LOCKS | oid)
 
 
 class _Block:
@@ -71,6 +78,10 @@ class SequenceCache:
         """Drop the cached values of a sequence, including those that are on their way."""
         self.blocks.pop(oid, None)
 
+    def on_writers_barred(self, key: int) -> None:
+        """Invalidate a sequence if `key` is its oid or its `cache_lock`. No other pseudo-oid maps to an oid."""
+        self.invalidate(key if key > 0 else -key - _CACHE_LOCKS)
+
     def take(self, sequence: Sequence) -> int | None:
         """The next value, or None if that needs waiting. Requires: no other transaction blocks its writers."""
         block = self.blocks.get(sequence.id)
@@ -89,7 +100,7 @@ class SequenceCache:
     async def allocate(self, sequence: Sequence, wanted: int, expected: int) -> tuple[int, int]:
         """Allocate up to `wanted` values, and return (first value, count). A refill covers `expected` values.
 
-        Requires: the sequence's lock. Raises: 2200H; 57P01 or 57P03 without a lease.
+        Requires: the sequence's lock and its `cache_lock`. Raises: 2200H; 57P01 or 57P03 without a lease.
         """
         while True:
             if not self._is_trusted(sequence):

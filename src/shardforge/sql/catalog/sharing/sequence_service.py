@@ -25,7 +25,7 @@ from shardforge.shard.client.client import Shard
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.reserves import RESERVATION_MAX, update_position
-from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache
+from shardforge.sql.catalog.sharing.sequence_cache import SequenceCache, cache_lock
 from shardforge.sql.catalog.sharing.sequence_client import SequenceClient
 from shardforge.sql.catalog.sharing.sequence_server import (
     OUTDATED,
@@ -110,12 +110,17 @@ class SequenceStore:
         self._server.join(store)
         self._client = SequenceClient(store, peers)
         self._cache = SequenceCache(store.membership, peers.tasks, self._server.reserve_of, self._fetch)
-        self._locks.on_writers_barred.append(self._cache.invalidate)
+        self._locks.on_writers_barred.append(self._cache.on_writers_barred)
         store.services.leaders.sql.next_key = self._next_key
 
     def memories(self) -> Iterable[dict[int, Any]]:
         """The maps of reserves and cached blocks, by storage number or oid. Removing an entry only leaves a gap."""
         return self._server.reserves, self._server.temporary, {} if self._cache is None else self._cache.blocks
+
+    @property
+    def has_reserves(self) -> bool:
+        """Whether this process is or was the controller, and so may have entries for other processes' sequences."""
+        return bool(self._server.reserves)
 
     def _cache_of(self, sequence: Sequence) -> SequenceCache | None:
         """The cache, if the sequence uses it. Release 0.6.0 does not invalidate caches, so it must be gone first."""
@@ -123,10 +128,14 @@ class SequenceStore:
             return None
         return self._cache if self._store.services.host.gate.allows(ClusterVersion.V0_7) else None
 
+    def lock_for_setval(self, sequence: Sequence) -> int:
+        """The key whose lock keeps all processes from fetching values. Release 0.6.0 takes no `cache_lock`."""
+        return sequence.id if self._cache_of(sequence) is None else cache_lock(sequence.id)
+
     # ---- sessions --------------------------------------------------------------------------------
 
     def take(self, sequence: Sequence) -> int | None:
-        """The next value, if it is in this process's memory and no DDL or setval has locked the sequence."""
+        """The next value, if it is in this process's memory and no DDL has locked the sequence."""
         if self._locks.bars_writers(sequence.id):
             return None
         if sequence.cache > 1 and (cache := self._cache_of(sequence)) is not None:
@@ -233,12 +242,12 @@ class SequenceStore:
     async def set(self, sequence: Sequence, value: int, *, called: bool) -> None:
         """setval(): the next value is `value`, or the one after it when `called`. Not rolled back.
 
-        Requires: if `may_be_cached`, a lock that blocks the sequence's writers in all processes. The request can
-        outlive that lock, if its session is cancelled or its process dies. It therefore names the position that it
-        replaces, and has no effect once a process has fetched another block.
+        Requires: if `may_be_cached`, the `lock_for_setval` in all processes. The request can outlive that lock, if its
+        session is cancelled or its process dies. It therefore names the position that it replaces, and has no effect
+        once a process has fetched another block.
         """
         self._return_all_spares(sequence)
-        if self._cache is not None:  # the session may have filled a block since it got the lock
+        if self._cache is not None:  # a temporary sequence takes no such lock
             self._cache.invalidate(sequence.id)
         set_by = () if self._client is None or sequence.temporary_session else self._client.new_set_id()
         result: Result = OUTDATED

@@ -1,8 +1,8 @@
 """Serializes a session's use of a sequence against transactions that change its definition.
 
 ALTER SEQUENCE copies the sequence's position to new storage. If a value were allocated from the old storage after that,
-the new storage would return it again. setval on a sequence with cached values excludes other sessions in the same way,
-because each process drops its cached values when it grants such a lock.
+the new storage would return it again. A sequence with cached values has a second lock, by which setval empties the
+caches of all processes and keeps them from being refilled meanwhile.
 """
 
 from __future__ import annotations
@@ -11,18 +11,20 @@ from collections.abc import Awaitable, Callable
 
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sequences import defined
+from shardforge.sql.catalog.sharing.sequence_cache import cache_lock
 from shardforge.sql.catalog.sharing.sequence_service import may_be_cached
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.tablelocks import TableLockMode, TableLocks
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.process import Process
 
 
 class SequenceUse:
     """Implements `SequenceUser`, the interface through which the catalog's sequences use a session."""
 
-    def __init__(self, process: Process, locks: TableLocks, catalog: Callable[[], CatalogSnapshot]) -> None:
+    def __init__(self, process: Process, store: CatalogStore, catalog: Callable[[], CatalogSnapshot]) -> None:
         self._process = process
-        self._locks = locks
+        self._locks, self._sequences = store.locks, store.sequences
         self._catalog = catalog
 
     @property
@@ -40,18 +42,36 @@ class SequenceUse:
         PostgreSQL holds this lock until the transaction ends. Here it is released immediately, since most values are
         allocated without taking it at all.
         """
-        locks, owner, settings = self._locks, self._process.lock_owner, self._process.settings
+        locks, owner, timeout_ms = self._locks, self._process.lock_owner, self._process.settings.lock_timeout_ms
         before = owner.held.get(oid, 0)
-        await locks.acquire(owner, oid, TableLockMode.ROW_EXCLUSIVE, timeout_ms=settings.lock_timeout_ms)
+        # Two calls of setval that both held ROW EXCLUSIVE would deadlock if their second lock is on the sequence too.
+        mode = TableLockMode.ACCESS_SHARE if sets else TableLockMode.ROW_EXCLUSIVE
+        await locks.acquire(owner, oid, mode, timeout_ms=timeout_ms)
         try:
             sequence = defined(self, oid)
-            if not (sets and may_be_cached(sequence)):
+            if not may_be_cached(sequence):
                 return await use(sequence)
+            return await (self._with_empty_caches if sets else self._with_cache_lock)(sequence, use)
         finally:
-            locks.release(owner, oid, before)  # two sessions that both kept it while they upgrade would deadlock
-        held = dict(owner.held)
+            locks.release(owner, oid, before)
+
+    async def _with_cache_lock[T](self, sequence: Sequence, use: Callable[[Sequence], Awaitable[T]]) -> T:
+        owner, key, timeout_ms = (
+            self._process.lock_owner,
+            cache_lock(sequence.id),
+            self._process.settings.lock_timeout_ms,
+        )
         try:
-            await locks.acquire(owner, oid, TableLockMode.SHARE_ROW_EXCLUSIVE, timeout_ms=settings.lock_timeout_ms)
-            return await use(defined(self, oid))
+            await self._locks.acquire(owner, key, TableLockMode.ROW_EXCLUSIVE, timeout_ms=timeout_ms)
+            return await use(sequence)
         finally:
-            locks.release_since(owner, held)
+            self._locks.release(owner, key, 0)
+
+    async def _with_empty_caches[T](self, sequence: Sequence, use: Callable[[Sequence], Awaitable[T]]) -> T:
+        owner, timeout_ms = self._process.lock_owner, self._process.settings.lock_timeout_ms
+        key, before = self._sequences.lock_for_setval(sequence), dict(owner.held)
+        try:
+            await self._locks.acquire(owner, key, TableLockMode.SHARE_ROW_EXCLUSIVE, timeout_ms=timeout_ms)
+            return await use(sequence)
+        finally:
+            self._locks.release_since(owner, before)
