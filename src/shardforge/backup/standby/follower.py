@@ -257,6 +257,8 @@ class Follower:
         """Apply a step, unless an operator requests something else in the meantime."""
         catalog, clock = self._instance.catalog, self._instance.clock
         had_passwords = catalog.has_passwords
+        if not record.applied:  # a sequence of the primary may have the storage number of one that was dropped here
+            await self._forget()
         applying = spawn(self._applier.apply(archive, survey.usable, record, step))
         try:
             while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
