@@ -41,12 +41,14 @@ def advancing(table: Table, column: str, rows: str) -> str:
     """Return statements that move a column's sequence past the values of `rows`, unless it is already there.
 
     A process may have cached such values even then. An ALTER SEQUENCE empties the caches without the risk of moving the
-    position back, and is rolled back at once, so that other tenants do not wait for the commit.
+    position back, and is rolled back at once, so that other tenants do not wait for the commit. PostgreSQL skips it:
+    there it would empty no cache, and would wait for every transaction that has used the sequence.
     """
     sequence = table.columns[column].sequence
     name, value = quote_literal(sequence), listed([column], "t")
     emptying = (
-        f"BEGIN IF seqcache > 1 FROM pg_catalog.pg_sequence WHERE seqrelid = {name}::regclass THEN"
+        "BEGIN IF seqcache > 1 AND pg_catalog.current_setting('server_version') LIKE '%ShardForge%'"
+        f" FROM pg_catalog.pg_sequence WHERE seqrelid = {name}::regclass THEN"
         f" ALTER SEQUENCE {sequence} CACHE 1; RAISE EXCEPTION 'undo'; END IF;"
         " EXCEPTION WHEN raise_exception THEN NULL; END"
     )
