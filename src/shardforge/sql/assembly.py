@@ -16,6 +16,7 @@ from shardforge.sql.replication.slots import SessionSlots, slots_job
 from shardforge.sql.session.cluster import activity, backends, lock_view, statements, statistics
 from shardforge.sql.session.cluster.system_settings import RELOAD, keep_settings_current
 from shardforge.sql.session.commands.dispatch import Run
+from shardforge.sql.session.ddl.leftovers import UNCOMMITTED_SEQUENCES, Leftovers
 from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans
 from shardforge.sql.session.instance import Features, Instance
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
@@ -42,6 +43,7 @@ def share(instance: Instance, store: Store) -> None:
     instance.advisory.waits.transaction_of = instance.transaction_of
     instance.deadlocks = DeadlockSearch(store.coordinator, membership)
     _ = instance.start(instance.deadlocks.job())
+    _ = instance.start(Leftovers(instance).job())
     store.start(instance.advisory.job(store))
     keep_settings_current(instance, membership)
     store.start(slots_job(instance))
@@ -49,6 +51,6 @@ def share(instance: Instance, store: Store) -> None:
         store.start(job)
     routed_plans, leaders = RoutedPlans(instance), store.services.leaders
     leaders.sql.compute, leaders.sql.query = routed_plans.change, routed_plans.query
-    others = RELOAD, PAUSE, EXPORTER, *statistics.QUESTIONS
+    others = RELOAD, PAUSE, EXPORTER, UNCOMMITTED_SEQUENCES, *statistics.QUESTIONS
     for question in (*activity.QUESTIONS, *backends.QUESTIONS, *statements.QUESTIONS, lock_view.LOCKS, *others):
         question.serve(instance, membership)

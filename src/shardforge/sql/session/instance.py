@@ -84,8 +84,6 @@ class Instance:
     """The usage counters of tables and indexes."""
     row_hints: RowHints = field(default_factory=RowHints)
     """The tenants in which rows with an extended key were last seen."""
-    remembered: int = 0
-    """The number of cached per-relation entries after the last cleanup of dropped relations (`ddl/leftovers.py`)."""
     spill: SpillSpace = field(default_factory=SpillSpace)
     """Disk space for statements that exceed their memory limit."""
     budget: Budget = field(default_factory=Budget)

@@ -31,7 +31,6 @@ from shardforge.sql.session.commands import (
 from shardforge.sql.session.commands import call as calling
 from shardforge.sql.session.ddl import events, restricted
 from shardforge.sql.session.ddl.context import begin_ddl
-from shardforge.sql.session.ddl.leftovers import prune_dropped_entries
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.resources import temporary
@@ -138,7 +137,6 @@ def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked
 async def _ddl(session: TransactionControl, prepared: Prepared) -> Outcome:
     if session.read_only and not read_only.allows(session, prepared.node):
         raise read_only.refusal(command_name(prepared.node), session.read_only_hint)
-    prune_dropped_entries(session.instance)
     tag = await concurrently.run(session, prepared.node, prepared.text)
     if tag is not None:
         return Outcome(tag)
