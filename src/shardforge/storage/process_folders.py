@@ -5,7 +5,7 @@ others use its subdirectories `process_2`, `process_3` and so on, or `process_0`
 complete data directory (`layout.py`), and may hold the only replica of a shard.
 
 Invariant: neither `retire` nor `clear_after_leave` deletes a replica, and the latter deletes none of the operator's
-files.
+files. The audit log of an additional process outlives its directory.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def retire(folder: Path) -> Path | None:
     if not holds_replicas(folder):
         remove(folder)
         return None
-    preserved = next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".left{count}")).exists())
+    preserved = _unused_name(folder, "left")
     _rename(folder, preserved)
     return preserved
 
@@ -106,12 +106,18 @@ def clear_after_leave(path: Path) -> Path | None:
 
 def remove(folder: Path) -> None:
     """Delete a directory. It is renamed first, so that no process starts on a partial one. Raises OSError."""
+    if number_of(folder) != 1 and any(file.stat().st_size for file in folder.glob("logs/audit.log*")):
+        _rename(folder / "logs", _unused_name(folder, "logs"))
     removed = folder.with_suffix(".removed")
     shutil.rmtree(removed, ignore_errors=True)  # a crash may have left it
     _rename(folder, removed)
     shutil.rmtree(removed)
 
 
+def _unused_name(folder: Path, suffix: str) -> Path:
+    return next(name for count in itertools.count(1) if not (name := folder.with_suffix(f".{suffix}{count}")).exists())
+
+
 def _rename(folder: Path, name: Path) -> None:
     OS_FILES.rename(folder, name)
-    OS_FILES.sync_folder(folder.parent)
+    OS_FILES.sync_folder(name.parent)

@@ -124,6 +124,18 @@ def test_a_folder_with_a_replica_is_neither_overlooked_nor_deleted(tmp_path: Pat
     assert [process_folders.holds_replicas(folder) for folder in tmp_path.glob("process_*")] == [True, True]
 
 
+def test_the_audit_log_outlives_the_folder_of_its_process(tmp_path: Path) -> None:
+    directory(tmp_path)
+    for name, lines in (("audit.log", "first"), ("audit.log", ""), ("audit.log.1.gz", "rotated")):
+        logs = directory(tmp_path / "process_0") / "logs"
+        logs.mkdir(exist_ok=True)
+        (logs / name).write_text(lines)
+        assert process_folders.retire(logs.parent) is None
+    kept = {path.parent.name: path.read_text() for path in tmp_path.glob("process_*/*")}
+    assert kept == {"process_0.logs1": "first", "process_0.logs2": "rotated"}
+    assert process_folders.additional_folders(tmp_path) == {}
+
+
 def test_a_process_that_has_ended_frees_its_sessions_and_is_reported_once() -> None:
     first, second, third = Siblings.for_each_of(3)
     for process, sessions in ((first, 1), (second, 2), (third, 4)):
