@@ -164,9 +164,9 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], object], stan
 
 
 async def _reload(node: Node, stand_in: StandIn | None) -> None:
-    if stand_in is not None:
-        stand_in.reload()
     await node.reload()
+    if stand_in is not None:  # afterwards, so that one which becomes ready meanwhile is not missed
+        stand_in.reload()
 
 
 def _plans(node: Node) -> int:

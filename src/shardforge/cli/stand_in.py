@@ -55,7 +55,7 @@ class Assignment(NamedTuple):
     """What a stand-in reads from its line before anything else."""
 
     config: Config
-    """The first process's configuration at startup."""
+    """The first process's configuration as of its last reload, without the settings of ALTER SYSTEM."""
     read_config: Callable[[], Config]
     first_port: int
     shared: SharedFile
@@ -93,7 +93,7 @@ class StandIn:
         return self._distributor.result()
 
     def reload(self) -> None:
-        """Make the stand-in reload its configuration. One that is starting reads it anyway."""
+        """Make the stand-in reload its configuration. One that is starting does so once it is ready."""
         if self._process is not None and self._line is not None:
             self._process.send_signal(signal.SIGHUP)
 
@@ -178,7 +178,8 @@ class StandIn:
     async def _listen(self, line: socket.socket) -> None:
         """Handle the stand-in's messages until it exits. Raises OSError."""
         loop, budget = asyncio.get_running_loop(), self._node.sessions.budget
-        await loop.sock_sendall(line, pickle.dumps(self._assignment))
+        config = self._node.live.under({})
+        await loop.sock_sendall(line, pickle.dumps(self._assignment._replace(config=config)))
         if not (message := await loop.sock_recv(line, MESSAGE.size)):
             return
         kind, node = MESSAGE.unpack(message)
@@ -186,6 +187,8 @@ class StandIn:
         log.info("the stand-in serves as node %d", node)
         # Its memory comes out of this process's share only now, so a stand-in that cannot join takes none away.
         self._line, budget.limit = line, budget.limit - self._memory
+        if config != self._node.live.under({}):
+            self.reload()
         linking = self._tasks.spawn(self._link(line))
         try:
             while message := await loop.sock_recv(line, MESSAGE.size):

@@ -9,7 +9,6 @@ import os
 import pickle
 import signal
 import socket
-from contextlib import suppress
 from pathlib import Path
 
 from shardforge.adapters.standard_streams import queued_standard_streams
@@ -20,7 +19,6 @@ from shardforge.cli.serve import Launch
 from shardforge.cli.stand_in import Assignment
 from shardforge.cluster.processes import addresses_of_first, ports_of_neighbours, stand_in_settings
 from shardforge.config import split_address
-from shardforge.config.live import reloaded
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import STAND_IN
 from shardforge.server.siblings import Siblings
@@ -46,8 +44,6 @@ def main(descriptor: int) -> None:
 
 def _run(assignment: Assignment, line: socket.socket) -> int:
     config, read_config, first_port, shared = assignment
-    with suppress(DatabaseError):  # the first process has reported the error, if it was asked to reload
-        config = reloaded(config, read_config())
     path = Path(config.cluster.data_directory)
     if not (machine := node_in(path)):
         raise StorageError("the stand-in cannot start before the machine's first process has its identity", "55000")
