@@ -12,6 +12,7 @@ password, and the access rules trust the superuser there (`cluster.admission`).
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from typing import Final
@@ -24,7 +25,7 @@ from shardforge.cluster.members import present
 from shardforge.config import SecurityConfig, join_address, split_address
 from shardforge.config.values import is_loopback, is_wildcard
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
-from shardforge.ids import NodeId
+from shardforge.ids import STAND_IN, NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
@@ -38,9 +39,12 @@ from shardforge.server.peer.opening import TrustLevel
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
+from shardforge.versions import ClusterVersion
 
 IS_OPEN: Final = Method("join.open", NOTHING, bool)  # COMPAT 0.6
 """Nodes of release 0.6 ask the controller whether any machine may join, in order to log a warning."""
+DIAL: Final = Method("join.dial", JoinRequest, str, WHO.seconds + 1, since=ClusterVersion.V0_7)
+"""Asks a member to dial a joining node. Returns why that failed, or ""."""
 LOOPBACK: Final = Origin("127.0.0.1", 0)
 
 log = logging.getLogger("shardforge.cluster")
@@ -69,6 +73,7 @@ class AdmissionService:
         network.serve_strangers(JOIN.name, self.on_join_request)
         peering.calls.serve(JOIN, self._admit)
         peering.calls.serve(IS_OPEN, self._is_open)
+        peering.calls.answer(DIAL, self._why_unreachable)
 
     @property
     def _security(self) -> SecurityConfig:
@@ -134,26 +139,43 @@ class AdmissionService:
             raise _not_controlling()
         await self._keyring.held()  # a node without the key would lose its connections once the key is required
         if request.run:
-            await self._dial_back(request)
+            await self._dial_back(request, controller)
         await self._address.locate([request.address])
         member = await controller.admit(request)
         identity = self._identity
         return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book, self._keyring.key)
 
-    async def _dial_back(self, request: JoinRequest) -> None:
-        """Raise F0000 unless the new node is reachable at its address. It would otherwise be ready but unreachable."""
-        try:
-            there = unpack(await self._network.ask(request.address, WHO.name, b"", WHO.seconds, proves=False), Presence)
-            why = "" if there.run == request.run else "another node answers there"
-        except DatabaseError as error:
-            why = error.message
-        if why:
+    async def _dial_back(self, request: JoinRequest, controller: ClusterController) -> None:
+        """Raise F0000 unless the new node is reachable at its address. It would otherwise be ready but unreachable.
+
+        Every machine dials a stand-in. It starts without an operator, so its port may be closed, and a firewall would
+        still let the controller reach the stand-in on its own machine.
+        """
+        dials = [self._why_unreachable(request)]
+        if request.process == STAND_IN:
+            others = controller.sight().alive - self._peering.book.machines.keys() - {self._identity.node_id}
+            dials += [self._why_unreachable_from(node, request) for node in sorted(others)]
+        if why := next(filter(None, await asyncio.gather(*dials)), ""):
             log.warning("a node was not admitted, because it is unreachable at %s: %s", request.address[:200], why)
             raise NetworkError(
                 f"the cluster does not reach this node at {request.address}: {why}",
                 "F0000",
                 hint="--advertise names the address at which other nodes reach it. Its certificate must name that too.",
             )
+
+    async def _why_unreachable(self, request: JoinRequest) -> str:
+        try:
+            there = unpack(await self._network.ask(request.address, WHO.name, b"", WHO.seconds, proves=False), Presence)
+        except DatabaseError as error:
+            return error.message
+        return "" if there.run == request.run else "another node answers there"
+
+    async def _why_unreachable_from(self, node: NodeId, request: JoinRequest) -> str:
+        try:
+            why = await self._peering.calls.to(node, DIAL, request)
+        except DatabaseError:  # a member that has just failed says nothing about the new node
+            return ""
+        return why and f"{why} (from node {node})"
 
 
 def _on_host_of(first: str, address: str) -> str:
