@@ -30,7 +30,7 @@ class Layout(NamedTuple):
     @property
     def reserved(self) -> tuple[NodeId, ...]:
         """The processes that the product keeps free of clients and rows."""
-        return reservations_of(self.members, self.shards[-1].voters).reserved
+        return reservations_of(self.members, self.shards[-1].voters, REPLICAS).reserved
 
     def tenants(self, each: int) -> dict[NodeId, list[int]]:
         """Integer shard keys by their leader, so many for each shard that holds tenants."""
@@ -62,10 +62,10 @@ def even_layout(shape: Shape) -> Layout:
     members = [Member(first, "") for first in firsts]
     for process, first in product(range(2, shape.processes + 1), firsts):
         members.append(Member(NodeId(len(members) + 1), "", machine=first, process=process))
-    for first in reservations_of(members, meta_voters).hosts:
+    for first in reservations_of(members, meta_voters, REPLICAS).hosts:
         members.append(Member(NodeId(len(members) + 1), "", machine=first, process=STAND_IN))
 
-    reserved = reservations_of(members, meta_voters).reserved
+    reserved = reservations_of(members, meta_voters, REPLICAS).reserved
     machines = [[one.id for one in members if one.first == first and one.id not in reserved] for first in firsts]
     carriers = [node for row in zip(*machines, strict=True) for node in row]  # neighbours are on different machines
     hashed = min(len(carriers), BUCKETS)

@@ -45,13 +45,24 @@ class Distributor:
 
     def add(self, link: socket.socket) -> None:
         """Add the link to a process that is ready for clients."""
-        self._listener.hand_on = self._links.hand_on
+        self._listener.hand_on = self._hand_on
         self._links.add(link)
 
     def await_stand_in(self) -> None:
         """Hold new clients while the stand-in restarts, if they would otherwise stay in a reserved process for good."""
-        if self._processes == 1 and self._is_reserved():
+        if self._processes == 1 and self._is_reserved() and not self._keeps_clients():
             self._hold_clients(1, HELD_SECONDS)
+
+    def _hand_on(self, client: socket.socket) -> bool:
+        return not self._keeps_clients() and self._links.hand_on(client)
+
+    def _keeps_clients(self) -> bool:
+        """Whether this process serves its machine's follower reads, which a stand-in cannot: it lacks the meta shard.
+
+        A client's request for them may be encrypted, so all clients stay.
+        """
+        node = self._node
+        return self._processes == 1 and node.lifecycle.stale_reads.is_follower and not node.sessions.refusal()
 
     def _is_reserved(self) -> bool:
         """Follow the controller. Until it has spoken, go by the processes that the machine has started with."""

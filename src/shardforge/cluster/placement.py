@@ -143,7 +143,7 @@ class View:
         self.roomless = frozenset(roomless)
         self.ready = (self.able & sight.alive) - frozenset(full) - self.excluded
         """The nodes that a replica may be moved to."""
-        self.reserved = self.able.intersection(reservations_of(members, meta_voters).reserved)
+        self.reserved = self.able.intersection(reservations_of(members, meta_voters, self._copies).reserved)
         """The first processes that hold no data shards (`reserving.py`)."""
         self.carriers = self.ready - self.reserved or self.ready
         """The nodes over which data shards are spread."""

@@ -5,8 +5,11 @@ become the controller if it votes in the meta shard. So it is reserved if its ma
 in the meta shard of a large cluster. In a large cluster, such a machine also runs a *stand-in*: one more process, which
 takes over the clients and the data. The voters that are not the controller are nearly idle, so they then cost no core.
 
-The result depends only on the members' rows and the meta shard's voters. A new controller therefore reaches the same
-result, and neither an election nor a restart moves any data.
+A machine's only process is exempt while every machine must hold every shard. It serves follower reads, which need all
+shards in one process. It also applies every commit, so it limits the cluster wherever the controller runs.
+
+The result depends only on the members' rows, the meta shard's voters and the replication factor. A new controller
+therefore reaches the same result, and neither an election nor a restart moves any data.
 
 PURE.
 """
@@ -19,7 +22,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from shardforge import limits
-from shardforge.cluster.members import ACTIVE, Member
+from shardforge.cluster.members import ACTIVE, Member, machine_count
 from shardforge.ids import NodeId
 
 LARGE_MACHINE = 6
@@ -41,17 +44,15 @@ class Reservations(msgspec.Struct, frozen=True, array_like=True):
     """The stand-ins that have joined and are not leaving, including any whose machine is no longer a host."""
 
 
-def reservations_of(members: Iterable[Member], meta_voters: Collection[int]) -> Reservations:
+def reservations_of(members: Iterable[Member], meta_voters: Collection[int], factor: int) -> Reservations:
     """Apply the rule. Without `meta_voters`, no cluster counts as large."""
     active = sorted((member for member in members if member.state == ACTIVE), key=lambda member: member.id)
     stand_ins = [member for member in active if member.is_stand_in]
     sizes = Counter(member.first for member in active if not member.is_stand_in)
     is_large = bool(meta_voters) and sizes.total() >= LARGE_CLUSTER * (STAYS_LARGE if stand_ins else 1)
-    awaited = [
-        member
-        for member in active
-        if not member.machine and (sizes[member.id] >= LARGE_MACHINE or (is_large and member.id in meta_voters))
-    ]
+    holds_all = machine_count(active) <= factor
+    voters = {node for node in meta_voters if is_large and not (holds_all and sizes[NodeId(node)] == 1)}
+    awaited = [one for one in active if not one.machine and (sizes[one.id] >= LARGE_MACHINE or one.id in voters)]
     shared = {member.machine for member in active}
     return Reservations(
         tuple(member.id for member in awaited if member.id in shared),

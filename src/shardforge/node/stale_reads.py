@@ -186,6 +186,11 @@ class StaleReads:
         """
         return not self._host.meta_leads
 
+    @property
+    def is_follower(self) -> bool:
+        """Whether new sessions may get follower reads, and this node has all the replicas for them."""
+        return self.follows and self._holds_all_shards()
+
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
         """A role's default settings in a database, from a stale read. Empty until a timestamp is closed."""
         store = self._open_store()

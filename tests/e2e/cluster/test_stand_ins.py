@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +15,9 @@ import psycopg
 import pytest
 
 from shardforge import limits
+from shardforge.config import split_address
 from shardforge.ids import STAND_IN, node_of_session
+from shardforge.server.listener import HELD_SECONDS
 from tests.e2e.cluster.test_machines import founded, writing
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.commands import command_at, fetch
@@ -120,7 +124,7 @@ def test_machines_of_several_processes_get_back_their_reserved_one_and_leave_wit
     cluster: ClusterProcesses,
 ) -> None:
     founded(cluster)
-    second, _ = cluster.add("--processes", "2"), cluster.add()
+    second, _, _ = cluster.add("--processes", "2"), cluster.add(), cluster.add()
     with writing(cluster):
         ids = spared(cluster)
         with ExitStack() as clients:
@@ -137,6 +141,79 @@ def test_machines_of_several_processes_get_back_their_reserved_one_and_leave_wit
         assert spared(cluster) == ids
         child = stand_in_of(second)
         assert (cluster.leave(2).ended(SECONDS_MAX), runs(child)) == (0, False)
-        cluster.until(lambda status: len(status["nodes"]) == 2)
+        cluster.until(lambda status: len(status["nodes"]) == 3)
     assert not any(second.data.glob("process_*/shards/shard_*"))
     assert "did not stop in time" not in second.log.read_text()
+
+
+def test_a_machine_that_holds_the_only_data_shard_keeps_serving_follower_reads(cluster: ClusterProcesses) -> None:
+    cluster.settings |= {"SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "1"}
+    first, second, _ = founded(cluster), cluster.add(), cluster.add()
+    cluster.settle()
+    cluster.add()
+    until(lambda: all("the stand-in serves" in machine.log.read_text() for machine in (first, second)))
+    bounded = "-c shardforge.consistency_level=bounded"
+    for _ in range(3):
+        with psycopg.connect(second.dsn, options=bounded, target_session_attrs="standby") as reader:
+            assert reader.execute("SELECT count(*) > 0 FROM t").fetchone() == (True,)
+    with first.connect() as client:
+        assert node_of(client) != 1, "the controller is still spared"
+
+
+def listens(address: str) -> bool:
+    with suppress(OSError), socket.create_connection(split_address(address)):
+        return True
+    return False
+
+
+def test_a_machine_serves_and_reloads_while_its_stand_in_restarts_or_hangs(
+    cluster: ClusterProcesses, tmp_path: Path
+) -> None:
+    cluster.settings |= {"SHARDFORGE_REPLICATION_FACTOR": "1"}
+    del cluster.settings["SHARDFORGE_SQL_MAX_CONNECTIONS"]
+    (config := tmp_path / "shardforge.toml").write_text("")
+    machine = cluster.add("--config", str(config))
+    cluster.add("--processes", "3")
+    [node] = spared(cluster).values()
+    [address] = [one["address"] for one in cluster.status()["nodes"] if one["id"] == node]
+
+    def reload(limit: int) -> None:
+        before = machine.log.read_text().count("were read again")
+        config.write_text(f"[sql]\nmax_connections = {limit}\n")
+        machine.send(signal.SIGHUP)
+        until(lambda: machine.log.read_text().count("were read again") > before)
+
+    def seen() -> tuple[int, object]:
+        with machine.connect() as client:
+            return node_of(client), client.execute("SHOW max_connections").fetchall()[0][0]
+
+    def restart() -> int:
+        os.kill(killed := stand_in_of(machine), signal.SIGKILL)
+        until(lambda: not runs(killed) and stand_in_of(machine) not in (0, killed))
+        return stand_in_of(machine)
+
+    reload(50)
+    until(lambda: seen() == (node, "50"))
+    config.write_text("[sql]\nmax_connections = 55\n")  # an edit that nobody has asked to apply
+    began = time.monotonic()
+    restart()
+    assert seen()[0] == node or time.monotonic() - began > HELD_SECONDS, "the client did not wait"
+    assert until(lambda: (found := seen())[0] == node and found[1]) == "50"
+
+    child = restart()
+    try:
+        until(lambda: listens(address))
+        os.kill(child, signal.SIGSTOP)  # it has its settings, but cannot reload them yet
+        reload(60)
+        os.kill(child, signal.SIGCONT)
+        until(lambda: seen() == (node, "60"))
+
+        os.kill(child, signal.SIGSTOP)
+        with pytest.raises(psycopg.errors.ConnectionTimeout):  # only a waiting client reveals that it hangs
+            psycopg.connect(machine.dsn, connect_timeout=2)
+        assert seen() == (1, "60")
+        machine.send(signal.SIGTERM)
+        assert (machine.ended(SECONDS_MAX), runs(child)) == (0, False)
+    finally:
+        if runs(child):
+            os.kill(child, signal.SIGKILL)

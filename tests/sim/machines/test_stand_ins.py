@@ -19,6 +19,7 @@ from shardforge.ids import STAND_IN
 from shardforge.node.admin import DECOMMISSION, LEAVE, MOVE
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership import identity
+from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.reports import STATUS
 from shardforge.node.retirement import Retirement
 from shardforge.sim import upgrade
@@ -27,8 +28,8 @@ from shardforge.versions import OLDEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 
-LARGE = 4
-"""The cluster then stays large down to three processes."""
+MACHINES = 4
+"""With fewer, each would hold every shard, and so run no stand-in."""
 VOTERS = (1, 2, 3)
 SHARDS = (1, 2)
 REST_SECONDS = 2
@@ -39,17 +40,18 @@ def configure(config: Config) -> Config:
     return replace(config, sharding=replace(config.sharding, rest_sec=REST_SECONDS))
 
 
-def play(scene: Callable[[Cluster], Awaitable[None]], nodes: int, **how: Any) -> None:
+def play(scene: Callable[[Cluster], Awaitable[None]], large: int, **how: Any) -> None:
     # A simulated disk has no folder for each process. In these scenes, every further process is a stand-in.
-    with patch.object(reserving, "LARGE_CLUSTER", LARGE), patch.object(identity, "number_of", lambda *_: STAND_IN):
-        run_scene(scene, nodes=nodes, settings=PLACEMENT, configure=configure, **how)
+    with patch.object(reserving, "LARGE_CLUSTER", large), patch.object(identity, "number_of", lambda *_: STAND_IN):
+        run_scene(scene, nodes=MACHINES, settings=PLACEMENT, configure=configure, **how)
 
 
 def join(cluster: Cluster, machine: int = 0) -> SimNode:
-    """Start a new machine, or the stand-in of one."""
+    """Start the stand-in of a machine, or else an observer."""
     number, seeds = len(cluster.nodes) + 1, [cluster[machine or 1].address]
-    node = SimNode(cluster.world, number, 3, seeds=seeds, settings=PLACEMENT, configure=configure)
-    node._founding = node._founding._replace(machines={node.id: machine} if machine else {})
+    node = SimNode(cluster.world, number, MACHINES, seeds=seeds, settings=PLACEMENT, configure=configure)
+    role = {"machines": {node.id: machine}} if machine else {"observers": [node.id]}
+    node._founding = node._founding._replace(**role)
     cluster.nodes.append(node)
     node.start()
     return node
@@ -112,14 +114,14 @@ async def growing(cluster: Cluster) -> None:
     async with in_service(cluster):
         await asyncio.sleep(2)
         assert not stand_ins(cluster)
-        fourth = join(cluster)
+        fifth = join(cluster)
         await comes_about(lambda: is_spared(cluster, VOTERS), "the voters keep data")
         assert sorted(stand_ins(cluster)) == [*VOTERS]
-        nodes = json.loads(await fourth.ask(STATUS, b""))["nodes"]
+        nodes = json.loads(await fifth.ask(STATUS, b""))["nodes"]
         assert [node["id"] for node in nodes if node["reserved"]] == [*VOTERS]
         assert sorted(node["machine"] for node in nodes if node["stand_in"]) == [*VOTERS]
-        await fourth.ask(LEAVE, fourth.id)
-        await until(lambda: fourth.has_left, 40)
+        await fifth.ask(LEAVE, fifth.id)
+        await until(lambda: fifth.has_left, 40)
         await asyncio.sleep(3 * REST_SECONDS)
         assert is_spared(cluster, VOTERS), "the cluster flaps"
 
@@ -151,8 +153,8 @@ async def losing_the_controller(cluster: Cluster) -> None:
         await comes_about(lambda: voters(cluster, 0) == {2, 3, 4}, "the vote stays")
         await comes_about(lambda: is_spared(cluster, (2, 3, 4)), "the new voter keeps data")
         await cluster[2].ask(DECOMMISSION, 1)
-        await comes_about(lambda: len(cluster[2].node.peering.book.nodes) == 6, "the lost stand-in stays a member")
-        assert is_spared(cluster, (2, 3, 4))
+        await comes_about(lambda: len(cluster[2].node.peering.book.nodes) == 3, "a stand-in stays a member")
+        assert sum(cluster[node].node.lifecycle.stale_reads.is_follower for node in (2, 3, 4)) == 2
 
 
 async def moving_a_vote(cluster: Cluster) -> None:
@@ -161,6 +163,19 @@ async def moving_a_vote(cluster: Cluster) -> None:
         await cluster[1].ask(MOVE, (0, 3, 4))
         await comes_about(lambda: is_spared(cluster, (1, 2, 4)), "the new voter keeps data")
         await comes_about(lambda: sorted(stand_ins(cluster)) == [1, 2, 4], "a stand-in stays")
+
+
+async def closing_the_port(cluster: Cluster) -> None:
+    """A firewall lets only the controller's own machine reach that machine's stand-in."""
+    await until(lambda: cluster[1].node.reservations.hosts == VOTERS)
+    cluster.world.blocked |= {(other, port) for other in (2, 3, 4) for port in (0, 5)}  # its id is 0 at first
+    stand_in = join(cluster, 1)
+    await asyncio.sleep(10)
+    assert json.loads(await cluster[1].ask(STATUS, b""))["health"] == "healthy", "an unreachable stand-in has joined"
+    assert "does not reach this node" in stand_in.failures[0]
+    cluster.world.blocked.clear()
+    await comes_about(lambda: is_spared(cluster, (1,)), "the voters keep data")
+    stand_in.failures.clear()
 
 
 async def upgrading(cluster: Cluster) -> None:
@@ -176,13 +191,15 @@ async def upgrading(cluster: Cluster) -> None:
 def play_scene(scene: Callable[[Cluster], Awaitable[None]]) -> None:
     if scene is upgrading:
         with patch("shardforge.sim.cluster.NodeAgent", upgrade.PreviousAgent):
-            play(scene, LARGE, version=OLDEST)
+            play(scene, MACHINES, version=OLDEST)
     else:
-        play(scene, LARGE - (scene is growing))
+        play(scene, MACHINES + (scene is growing))
 
 
 @pytest.mark.costly
-@pytest.mark.parametrize("scene", [growing, shrinking, losing_the_controller, moving_a_vote, upgrading])
+@pytest.mark.parametrize(
+    "scene", [growing, shrinking, losing_the_controller, moving_a_vote, closing_the_port, upgrading]
+)
 def test_the_voters_are_spared_exactly_while_the_cluster_is_large(scene: Any) -> None:
     play_scene(scene)
 
@@ -193,7 +210,9 @@ def test_the_voters_are_spared_exactly_while_the_cluster_is_large(scene: Any) ->
     [
         (ClusterController.view, ", self._meta_voters())", ")", growing, "voters keep data"),
         (reserving.reservations_of, "STAYS_LARGE if stand_ins else 1", "1", growing, "flaps"),
+        (reserving.reservations_of, "<= factor", "< factor", losing_the_controller, "stays a member"),
         (Retirement._tick, " and not node.server.client_count()", "", shrinking, "session was ended"),
+        (AdmissionService._dial_back, "== STAND_IN", "is None", closing_the_port, "unreachable stand-in"),
         (ClusterController._meta_voters, ">= ClusterVersion.V0_7", ">= 0", upgrading, "too early"),
     ],
 )

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
+from shardforge.cluster import reserving
 from shardforge.cluster.members import DRAINING, LEFT, Member
-from shardforge.cluster.reserving import Reservations, reservations_of
+from shardforge.cluster.reserving import Reservations
 from shardforge.ids import STAND_IN, NodeId
 
 THREE, FIVE = (1, 2, 3), (1, 2, 3, 4, 5)
+reservations_of = partial(reserving.reservations_of, factor=3)
 
 
 def cluster(*sizes: int, stand_ins: tuple[int, ...] = ()) -> list[Member]:
@@ -68,6 +72,15 @@ def test_leaving_members_neither_count_nor_get_a_stand_in(state: str) -> None:
 def test_a_large_observer_gets_no_stand_in() -> None:
     members = [replace(member, observer=member.first == 2) for member in cluster(8, 8)]
     assert reservations_of(members, (1,)) == Reservations((1, 2), (1,))
+
+
+def test_a_single_process_that_must_hold_every_shard_keeps_them_for_follower_reads() -> None:
+    assert reservations_of(cluster(1, 8, 8), THREE) == Reservations((2, 3), (2, 3))
+    assert reservations_of(cluster(1, 8, 8, stand_ins=(1,)), THREE) == Reservations((2, 3), (2, 3), (1001,))
+    assert reservations_of(cluster(1, 5, 5, 5), THREE).hosts == THREE
+    assert reservations_of(cluster(1, 1, 5, 5, 5), FIVE, factor=5).hosts == (3, 4, 5)
+    observed = [replace(member, observer=member.first > 3) for member in cluster(1, 1, 1, 8, 8)]
+    assert reservations_of(observed, THREE) == Reservations((4, 5))
 
 
 def test_without_voters_only_large_machines_reserve_and_none_runs_a_stand_in() -> None:

@@ -104,7 +104,7 @@ def test_stand_ins_carry_the_share_of_the_voters_of_a_large_cluster(machines: in
     model.shards = {n: one._replace(size_bytes=size if n else 1000) for n, one in model.shards.items()}
     model.run(2000)
     voters = model.shards[META.id].members.voters
-    for host in reservations_of(model.members.values(), voters).hosts:
+    for host in reservations_of(model.members.values(), voters, 3).hosts:
         node = model.join()
         model.members[node] = replace(model.members[node], locality="", machine=host, process=STAND_IN)
     model.run(2000)

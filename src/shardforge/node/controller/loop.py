@@ -227,7 +227,7 @@ class ClusterController:
     async def _publish(self) -> None:
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
         book, raiser = AddressBook.listing(self.members, self._host.node, (self._term, version)), self._raiser
-        book = replace(book, reservations=reservations_of(self.members, self._meta_voters()))
+        book = replace(book, reservations=reservations_of(self.members, self._meta_voters(), self._factor))
         self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
         self._poll_all()  # immediately: leaders need a new node's address to respond to it
         await self._peering.keep()
@@ -418,7 +418,7 @@ class ClusterController:
             await asyncio.wait(awaited, timeout=STEP_SECONDS)
         await self._round()
         await self._raise_version()
-        if reservations_of(self.members, self._meta_voters()) != self._peering.book.reservations:
+        if reservations_of(self.members, self._meta_voters(), self._factor) != self._peering.book.reservations:
             await self._publish()
 
     async def _wait(self) -> None:
