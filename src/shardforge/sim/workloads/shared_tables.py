@@ -15,6 +15,7 @@ from itertools import batched, count
 from random import Random
 from typing import Final
 
+from shardforge.errors import DatabaseError
 from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies
 from shardforge.sim.clients import LEVELS, OUTLASTING_SECONDS, Client, completes, copy_in, rows_of, succeeds
 from shardforge.sql.session.session import Session
@@ -34,6 +35,20 @@ _OTHER_DDL: Final = (
 )
 
 
+async def _define(statement: str, session: Session) -> bool:
+    """Run DDL. Returns False if the process rejects it because it has not yet learned that an upgrade is complete.
+
+    Until then it stores no descriptor of a replicated table, even if another process has already done so.
+    """
+    try:
+        await session.execute(statement)
+    except DatabaseError as error:
+        if error.sqlstate != "55000" or "until the cluster's version" not in error.message:
+            raise
+        return False
+    return True
+
+
 class _Definitions:
     """Runs DDL on some tables, which are replicated for most of the time. Each has the columns `id` and `code`."""
 
@@ -49,7 +64,7 @@ class _Definitions:
             await self._replicate(table, session)
 
     async def _replicate(self, table: str, session: Session) -> None:
-        if await succeeds(session, _REPLICATE.format(table), "55000"):  # it is rejected until an upgrade is complete
+        if await _define(_REPLICATE.format(table), session):
             self._replicated.add(table)
 
     async def take_turn(self, client: Client) -> bool:
@@ -63,7 +78,7 @@ class _Definitions:
         table, statement = random.choice(self._tables), random.choice((*_OTHER_LAYOUTS, *_OTHER_DDL))
         if statement in _OTHER_LAYOUTS:
             self._replicated.remove(table)
-        await client.attempt(lambda session: rows_of(session, statement.format(table)), seconds=OUTLASTING_SECONDS)
+        await client.attempt(partial(_define, statement.format(table)), seconds=OUTLASTING_SECONDS)
         return True
 
 
