@@ -28,7 +28,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -43,7 +44,7 @@ from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.calls.replies import tell
 from shardforge.shard.calls.stored import Describe
 from shardforge.shard.calls.verdicts import ABORTED, RETRY, Committed, Retry, Verdict, timestamp_of, verdict_of
-from shardforge.shard.client.client import ShardClient, call_all
+from shardforge.shard.client.client import call_all
 from shardforge.shard.client.local_access import LocalDecision
 from shardforge.shard.leader.local import VERDICT_SECONDS, lost_locks
 from shardforge.shard.state.weights import DENSE, LARGE, are_small, fits_one_command
@@ -72,17 +73,15 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-async def inquire_outcome[A: Answer](
-    client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]
-) -> A:
-    """Ask the leader of `key` for the outcome of a commit, retrying for as long as the shard has no leader.
+async def until_answered[A](ask: Callable[[], Awaitable[A]], warn: Callable[[DatabaseError], None]) -> A:
+    """Make a call without which a commit cannot end, retrying for as long as its shard has no leader.
 
     Each time no leader is found, `warn` is called with error 40003, so that the client need not keep waiting. Any other
     failure raises 40003.
     """
     while True:
         try:
-            return await client.ask_at(key, call)
+            return await ask()
         except DatabaseError as error:
             if error.sqlstate != "57P03":
                 raise unknown_outcome() from error
@@ -443,7 +442,7 @@ class CommitProcess:
         self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
     async def _ask_anchor[A: Answer](self, call: Call[A]) -> A:
-        return await inquire_outcome(self._coordinator.client, self._attempt.anchor, call, self._answer)
+        return await until_answered(partial(self._coordinator.client.ask_at, self._attempt.anchor, call), self._answer)
 
     # ---- completion ------------------------------------------------------------------------------
 
@@ -481,7 +480,7 @@ class CommitProcess:
         Otherwise a transaction that begins after the client's reply could get a snapshot below the commit.
         """
         await self._coordinator.finish(self._transaction, self._verdict, ahead=True)
-        await self._coordinator.oracle.reach(self._reserved)
+        await until_answered(partial(self._coordinator.oracle.reach, self._reserved), self._answer)
         self._finished()
 
     def _finished(self, _done: object = None) -> None:

@@ -10,13 +10,14 @@ receipt (rule R5). Each call also confirms the responses received so far, so tha
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.shard.calls.lone_changes import DECLINED, ChangeAnswer, ChangeMade, ChangeRow, FindReceipt
 from shardforge.shard.calls.replies import Awaited, Reply
 from shardforge.shard.client.client import Shard
-from shardforge.txn.commit import inquire_outcome, unknown_outcome
+from shardforge.txn.commit import unknown_outcome, until_answered
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -79,7 +80,8 @@ class LoneChange:
         self._coordinator.tasks.spawn(self._inquire()).add_done_callback(self.break_off)
 
     async def _inquire(self) -> None:
-        self._decided(await inquire_outcome(self._coordinator.client, self._key, FindReceipt(self.txn), self._tell))
+        ask = partial(self._coordinator.client.ask_at, self._key, FindReceipt(self.txn))
+        self._decided(await until_answered(ask, self._tell))
 
     def break_off(self, _cause: object) -> None:
         """Stop tracking the change. If the client has no reply yet, it gets 40003."""
