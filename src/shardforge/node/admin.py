@@ -252,6 +252,11 @@ class Operations:
         nodes = sorted(node for node, problem in problems.items() if problem.startswith(QUARANTINED))
         if not nodes:
             raise QueryError(f"shard {shard} is not quarantined", "55000")
+        instance = self._instance()
+        if instance is None:
+            raise self._not_serving()
+        # The caches of replicated tables may have the lost rows. The quarantine keeps them from being filled again.
+        await instance.store.coordinator.replicated.invalidate_everywhere()
         for node in nodes:
             await self._calls.to(node, END_QUARANTINE, shard)
 

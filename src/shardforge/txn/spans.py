@@ -238,6 +238,7 @@ class SpanScan(Scan):
         cached = self._coordinator.replicated.try_rows(self._low, self._high, self._timestamp, count, self.reverse)
         if cached is not None:
             versions.looked += 1 + len(cached[0])
+            versions.size += sum([len(row[1]) for row in cached[0]])
             self._take(found, cached[0], cached[1])
             return True
         reader = self._reader(shard)

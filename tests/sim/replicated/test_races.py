@@ -7,10 +7,16 @@ from typing import Any
 
 import pytest
 
+from shardforge.encoding.keys import range_prefix
+from shardforge.ids import Timestamp
+from shardforge.node.admin import ACCEPT_LOSS
 from shardforge.shard.calls.commits import OnePhaseCommit
 from shardforge.shard.calls.reads import ScanSpans
+from shardforge.shard.host.quarantine import quarantine
+from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.catalog.sharing.remote_locks import RELEASE, REQUEST, RemoteLocks
 from shardforge.sql.catalog.sharing.replicated import ReplicatedTables
+from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.ddl.tables.alter_options import set_options
 from shardforge.sql.ddl.tables.alter_table import ROWS_UNDER_THE_LOCK
 from shardforge.sql.execute.constraints.foreign_keys import _Reference
@@ -128,6 +134,31 @@ async def a_commit_of_unknown_outcome_keeps_its_mark(cluster: Cluster) -> None:
     commit.release()
     await asyncio.sleep(0.5)
     assert await reader.value(RATE) == await writer.value(f"{RATE} FOR SHARE") == 11
+
+
+async def a_reader_without_a_table_lock_meets_a_reset(cluster: Cluster) -> None:
+    """The columnar copy and vector indexes read like this, and would keep a stale row for good."""
+    writer, _ = await clients(cluster)
+    table = cluster.direct(FAR).catalog.relation(None, "currency", ("public",))
+    prefix = range_prefix(table.storage_id, table.indexes[0].number)
+    news = [cluster.hold(method, sender=2, to=FAR, count=None) for method in (PUBLISHED, RELEASE)]
+    reset = writer.start("ALTER TABLE currency SET (sharding = 'range')")
+    await news[0].caught()
+    await (await cluster.session(3)).run(RAISE)
+    far, near = [await cluster[n].begin(stored_rows(cluster[n].store.coordinator, prefix)) for n in (FAR, 3)]
+    for held in news:
+        held.release()
+    assert await reset == "ok"
+    assert far == near
+
+
+async def an_accepted_loss_empties_the_caches(cluster: Cluster) -> None:
+    _, reader = await clients(cluster)
+    coordinator = cluster[1].store.coordinator
+    await cluster[1].begin(coordinator.clear([[(b"r", b"s")]], Timestamp(0)))
+    quarantine(cluster[1].host, cluster[1].host.find(1), "it may lack commits")
+    await cluster[2].ask(ACCEPT_LOSS, 1)
+    assert await reader.rows(RATE) == []
 
 
 @pytest.mark.parametrize("commits", [True, False])
@@ -308,7 +339,7 @@ MUTANTS: dict[str, tuple[Scene, tuple[Any, ...]]] = {
     ),
     "streamed writes set no mark": (
         a_streamed_write_is_seen_at_once,
-        (Streamed.note_indexes, 'key.startswith(b"r")', "False"),
+        (Streamed.add, "chain(*pieces)", "()"),
     ),
     "a late fill is kept": (
         a_fill_that_overlaps_a_write_is_discarded,
@@ -316,7 +347,7 @@ MUTANTS: dict[str, tuple[Scene, tuple[Any, ...]]] = {
     ),
     "a fill under a mark": (
         no_fill_starts_under_a_mark,
-        (ReplicatedTables.allows_fill, "not self._locks.is_used(_mark_of(storage)) and ", ""),
+        (ReplicatedTables.allows_fill, "not self._locks.is_used(_mark_of(storage))", "True"),
     ),
     "any snapshot": (an_older_snapshot_reads_its_own_rows, (TableCache._page, "timestamp < index.table.since or ", "")),
     "no lease": (
@@ -334,6 +365,14 @@ MUTANTS: dict[str, tuple[Scene, tuple[Any, ...]]] = {
             "self._marking.cancel()",
             "self._coordinator.replicated.marks.unmark(self._transaction.id)",
         ),
+    ),
+    "the cache is read while the catalog is marked": (
+        a_reader_without_a_table_lock_meets_a_reset,
+        (TableCache._page, " or marks.has_pending_ddl()", ""),
+    ),
+    "lost rows stay cached": (
+        an_accepted_loss_empties_the_caches,
+        (TableCache.invalidate_everywhere, "sorted(self._tables)", "[]"),
     ),
     "a removal takes no lock": (
         every_removal_waits_for_a_cached_check,

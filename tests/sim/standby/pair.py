@@ -35,7 +35,7 @@ class Pair:
         self.archive = memory_archive()
         self.seen: Any = self.archive.place
         """The place as the standby reaches it."""
-        worlds = World(1), World(2)
+        self.worlds = worlds = World(1), World(2)
         worlds[1].places["/place"] = worlds[1].places["/new"] = self.open
         self.nodes = [SimNode(worlds[0], 1, 1)]
         self.nodes += [SimNode(worlds[1], n + 1, standbys, streaming=streaming) for n in range(standbys)]

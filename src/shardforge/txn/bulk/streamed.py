@@ -10,14 +10,13 @@ leader asks every process which of its transactions are using the shard (a *lock
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from shardforge import limits
-from shardforge.encoding.keys import RANGE_PREFIX_BYTES
 from shardforge.ids import Timestamp
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import each, takes_long
@@ -65,13 +64,9 @@ class Streamed:
         """The number of times that the files of the loaded rows have been written."""
         self.shards: dict[Shard, Timestamp] = {}
         """The shards that have intents or loaded keys, in the same form as `RowLocks.shards`."""
-        self.range_prefixes: set[bytes] = set()
-        """The range-sharded indexes that were written. COMMIT needs them even if escalation has dropped the keys."""
+        self.replicated: set[int] = set()
+        """The replicated tables that were written. COMMIT needs them even if escalation has dropped the keys."""
         self._client = client
-
-    def note_indexes(self, keys: Iterable[bytes]) -> None:
-        """Add the indexes of written keys to `range_prefixes`."""
-        self.range_prefixes.update(key[:RANGE_PREFIX_BYTES] for key in keys if key.startswith(b"r"))
 
     def may_have(self, key: bytes) -> bool:
         """Whether the key may have a write that is no longer buffered. `values` gives the exact answer."""
@@ -102,7 +97,7 @@ class Streamed:
             in_shard = upcoming[: bisect_left(upcoming, end, key=itemgetter(0))]
             batches = (in_shard[start : start + WRITES_A_CALL] for start in range(0, len(in_shard), WRITES_A_CALL))
             pieces = list(islice(chain.from_iterable(map(chunks, batches)), CALLS_IN_FLIGHT))
-            self.note_indexes(write[0] for piece in pieces for write in piece)
+            self.replicated.update(transaction.coordinator.replicated.tables_of(map(itemgetter(0), chain(*pieces))))
             if await self.send(transaction, shard, pieces):
                 sent += sum(map(len, pieces))
 
@@ -181,7 +176,7 @@ async def load(coordinator: Coordinator, transaction: Transaction, keys: Sequenc
     transaction.writes.keep(keys)
     streamed = transaction.streamed = transaction.streamed or Streamed(coordinator.client, keys[0])
     streamed.source = source
-    streamed.note_indexes(each(keys))
+    streamed.replicated.update(coordinator.replicated.tables_of(keys))
     streamed.loaded.set_all(keys, None)
     router = coordinator.router
     is_single_shard = router.shard_of(min(keys)) is router.shard_of(max(keys))

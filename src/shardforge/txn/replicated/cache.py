@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from shardforge import limits, unpatched
 from shardforge.encoding.keys import RANGE_PREFIX_BYTES, prefix_end, range_prefix
 from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import free_later
 from shardforge.storage.newest_cache import Entry
-from shardforge.txn.replicated.fills import read_page
+from shardforge.txn.replicated.fills import PAGE_ROWS, read_page
 from shardforge.txn.replicated.pages import Page, Pages
 from shardforge.txn.scan import Chunk
 
@@ -31,6 +32,9 @@ PAUSE_SECONDS: Final = 0.1
 
 class Marks(Protocol):
     """Marks tables in every process. Each process calls `TableCache.invalidate` when it grants a mark."""
+
+    def has_pending_ddl(self) -> bool:
+        """Whether the catalog is marked. A table may then have ceased to be replicated, and be written unmarked."""
 
     def allows_fill(self, storage: int) -> bool:
         """Whether no commit that writes the table can be in progress."""
@@ -99,8 +103,20 @@ class TableCache:
             table.generation += 1
             table.since = Timestamp(0)
             for index in table.indexes:
-                while index.pages.all:
-                    self._remove(index.pages.all[-1])
+                pages = index.pages.take_all()
+                for page in pages:
+                    del self._eviction_order[page]
+                    self.memory -= page.size
+                free_later(pages, PAGE_ROWS)
+
+    async def invalidate_everywhere(self) -> None:
+        """Empty the caches of all processes, after a shard has lost commits. Raises as `Marks.mark` does."""
+        marks, txn = self.marks, self._coordinator.next_id()
+        if marks is not None:
+            try:
+                await marks.mark(txn, sorted(self._tables))
+            finally:
+                marks.unmark(txn)
 
     def has(self, key: bytes) -> bool:
         """Whether a key belongs to a replicated table."""
@@ -108,10 +124,13 @@ class TableCache:
 
     def written_by(self, transaction: Transaction) -> list[int]:
         """Return the replicated tables that a transaction has written. If it has many writes, stream them first."""
+        streamed = transaction.streamed
+        return self.tables_of(transaction.writes.values) if streamed is None else sorted(streamed.replicated)
+
+    def tables_of(self, keys: Iterable[bytes]) -> list[int]:
+        """Return the replicated tables that have any of the keys. If there are no such tables, no key is looked at."""
         if not self._indexes:
             return []
-        streamed = transaction.streamed
-        keys: Iterable[bytes] = transaction.writes.values if streamed is None else streamed.range_prefixes
         found: set[int] = set()
         for key in keys:
             index = self._index_of(key)
@@ -144,11 +163,14 @@ class TableCache:
         """Return the page at a position if the reader may use it (rule C4). If there is none, start to fill it."""
         if timestamp < index.table.since or not self._coordinator.holds_lease():
             return None
+        marks = self.marks
+        if marks is None or marks.has_pending_ddl():
+            return None
         page = index.pages.at(position, reverse)
         if page is not None:
             page.is_used = True
             self.reads += 1
-        elif not index.is_filling and self._filling < FILLS_MAX and self._allows_fill(index.table):
+        elif not index.is_filling and self._filling < FILLS_MAX and marks.allows_fill(index.table.storage):
             index.is_filling = True
             self._filling += 1
             low, high = index.pages.gap(position, reverse)
@@ -156,9 +178,6 @@ class TableCache:
         return page
 
     # ---- fills and eviction ----------------------------------------------------------------------
-
-    def _allows_fill(self, table: _Table) -> bool:
-        return self.marks is not None and self.marks.allows_fill(table.storage)
 
     async def _fill(self, index: _Index, generation: int, low: bytes, high: bytes, reverse: bool) -> None:
         """Read a page, and keep it unless the table was marked meanwhile (rule C3)."""
@@ -187,9 +206,6 @@ class TableCache:
                 page.is_used = False
                 self._eviction_order[page] = self._eviction_order.pop(page)
             else:
-                self._remove(page)
+                self._eviction_order.pop(page).pages.remove(page)
+                self.memory -= page.size
         return is_over
-
-    def _remove(self, page: Page) -> None:
-        self._eviction_order.pop(page).pages.remove(page)
-        self.memory -= page.size

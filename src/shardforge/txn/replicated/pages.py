@@ -109,3 +109,9 @@ class Pages:
         count = self._count_before(page.start, True)
         del self.all[count]
         del self._starts[count]
+
+    def take_all(self) -> list[Page]:
+        """Remove all pages, and return them."""
+        pages = self.all
+        self.all, self._starts = [], []
+        return pages

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import closing
 from random import Random
 from unittest.mock import PropertyMock
+from weakref import WeakSet
 
 import pytest
 
+from shardforge.encoding.keys import prefix_end, range_prefix
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
+from shardforge.storage.mvcc import PORTION_BYTES
+from shardforge.txn.coordinator import Isolation
+from shardforge.txn.replicated import fills
 from shardforge.txn.replicated.cache import BUDGET_DIVISOR
 from shardforge.versions import OLDEST, VersionGate
 from tests.fixtures import session_after
@@ -174,6 +181,33 @@ async def test_the_cache_stays_within_its_share_of_the_memory(session: Session) 
         assert await is_cached(session, f"SELECT rate FROM currency WHERE id = {key}")
         assert 0 < budget.usage()["replicated"] <= 100_000
     assert cache.fills == 3
+
+
+async def test_a_scan_of_wide_cached_rows_returns_small_batches(session: Session) -> None:
+    await run(session, f"CREATE TABLE wide (id int PRIMARY KEY, body text) WITH {REPLICATED}")
+    await run(session, f"INSERT INTO wide SELECT n, repeat('x', {PORTION_BYTES // 20}) FROM generate_series(1, 60) n")
+    for _ in range(15):  # each scan fills the first page that it misses
+        assert await is_cached(session, "SELECT max(length(body)) FROM wide")
+    table = session.catalog.relation(None, "wide", session.search_path)
+    start = range_prefix(table.storage_id, table.indexes[0].number)
+    transaction = session.coordinator.begin(Isolation.READ_COMMITTED)
+    with closing(transaction.open_scan([(start, prefix_end(start))], reverse=False)) as scan:
+        assert 0 < len(await scan.next(1000)) < 40
+    await transaction.rollback()
+
+
+@pytest.mark.interpreted
+async def test_a_mark_frees_many_pages_incrementally(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fills, "PAGE_ROWS", 1)
+    await run(session, "INSERT INTO currency SELECT n, n FROM generate_series(3, 50) n")
+    for key in range(1, 51):
+        assert await is_cached(session, f"SELECT rate FROM currency WHERE id = {key}")
+    cache = session.coordinator.replicated
+    pages = WeakSet(cache._eviction_order)
+    cache.invalidate(storage(session))
+    assert (cache.memory, len(pages)) == (0, 50)
+    while pages:  # noqa: ASYNC110
+        await asyncio.sleep(0)
 
 
 @pytest.mark.costly

@@ -81,9 +81,13 @@ class ReplicatedTables:
         if kind == _MARKS:
             self._cache.invalidate(storage)
 
+    def has_pending_ddl(self) -> bool:
+        """Whether the catalog is marked."""
+        return self._catalog.has_pending_ddl()
+
     def allows_fill(self, storage: int) -> bool:
-        """Whether the table has no mark. The commit that makes it replicated marks only the catalog."""
-        return not self._locks.is_used(_mark_of(storage)) and not self._catalog.has_pending_ddl()
+        """Whether the table has no mark."""
+        return not self._locks.is_used(_mark_of(storage))
 
     async def mark(self, txn: TxnId, storages: Sequence[int]) -> None:
         """Mark the tables in every process (rule C1)."""
