@@ -52,6 +52,7 @@ from shardforge.sim.world import SimBlocking, SimClock, World
 from shardforge.sql.bulk.workers import Launcher
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
+from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
@@ -397,10 +398,16 @@ class SimNode:
 
         A node that is already a cluster member is running when this returns.
         """
-        if self._process_task is None and not self.record.superseded and not self.has_left:
+        if self._process_task is None and not self._is_superseded() and not self.has_left:
             self._make_node()
             self._terminated = asyncio.Event()
             self._process_task = asyncio.create_task(self._live(self.node, Begun(self.node.start()), self._terminated))
+
+    def _is_superseded(self) -> bool:
+        try:
+            return bool(self.record.superseded)
+        except DamageError:  # the process has to repair or report its corrupt identity
+            return False
 
     async def _live(self, node: Node, starting: Begun, terminated: asyncio.Event) -> None:
         """Run the node like `shardforge start`, and restart it as a supervisor would."""
