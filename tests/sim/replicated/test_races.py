@@ -28,7 +28,7 @@ from shardforge.txn.replicated.cache import TableCache
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.replicated.stage import FAR, RAISE, RATE, SELL, Scene, calls, clients, play, warm_up
-from tests.sim.scenes import Cluster, now, until
+from tests.sim.scenes import Cluster, now, run_scene, until
 
 REMOVE = "DELETE FROM currency WHERE id = 1"
 ORPHANS = (
@@ -408,6 +408,13 @@ def run(scene: Scene) -> None:
 @pytest.mark.parametrize("scene", dict.fromkeys(scene for scene, _ in MUTANTS.values()))
 def test_scene(scene: Scene) -> None:
     run(scene)
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize("how", [{"asynchronous": True, "nodes": FAR}, {"processes": 2, "nodes": 6}], ids=str)
+@pytest.mark.parametrize("scene", [every_write_is_seen_at_once, every_removal_waits_for_a_cached_check])
+def test_scene_in_another_cluster(scene: Scene, how: dict[str, Any]) -> None:
+    run_scene(scene, shards=1, **how)
 
 
 @pytest.mark.mutant
