@@ -237,12 +237,12 @@ def sequence_anomalies(
         in_effect = min(begun[era].ended if begun[era].outcome == "ok" else FOREVER, *(one.ended for one in drawn))
         over = min((one.ended for one in resets if one.outcome == "ok" and one.began > in_effect), default=FOREVER)
         anomalies += [f"the value {one.value} was drawn after a later reset" for one in drawn if one.began > over]
-        late = [one for one in overtaken(drawn) if _is_uncached(one, caches)]
+        late = [one for one in _overtaken(drawn) if _is_uncached(one, caches)]
         anomalies += [f"the value {one.value} is out of order, with CACHE 1" for one in late]
     return anomalies
 
 
-def overtaken(draws: Sequence[Operation]) -> list[Operation]:
+def _overtaken(draws: Sequence[Operation]) -> list[Operation]:
     """The draws that began after a greater value was returned."""
     found, first_end = [], FOREVER
     for draw in sorted(draws, key=lambda one: one.value, reverse=True):

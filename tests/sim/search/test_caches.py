@@ -39,7 +39,6 @@ def has_hits(workloads: list[str], monkeypatch: pytest.MonkeyPatch) -> Callable[
         return counted
 
     def is_enough(_report: Report) -> bool:
-        print(f"hits: {dict(hits)}")
         return min([hits.pop(name, 0) for name in workloads]) >= HITS_MIN
 
     for name in workloads:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import batched, count
 from random import Random
 from typing import Final
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.waiting import Signal
 from shardforge.sim.checkers import Element, Operation, Transaction, linearizable, list_anomalies
 from shardforge.sim.clients import LEVELS, OUTLASTING_SECONDS, Client, completes, copy_in, rows_of, succeeds
 from shardforge.sql.session.session import Session
@@ -141,7 +141,7 @@ class Tariffs:
         self.wrong: list[str] = []
         self._definitions = _Definitions("tariffs", "offers")
         self._values = count(1)
-        self._committing = asyncio.Event()
+        self._committing = Signal()
 
     async def prepare(self, session: Session) -> None:
         """Create the tables, with empty lists and no offer."""
@@ -169,10 +169,6 @@ class Tariffs:
         anomalies = [] if linearizable([*self.offers, last]) else ["the offer is not linearizable"]
         return self.wrong + anomalies + list_anomalies(self.transactions, final)
 
-    def _announce_commit(self) -> None:
-        self._committing.set()
-        self._committing.clear()
-
     # ---- readers ---------------------------------------------------------------------------------
 
     async def _read_repeatedly(self, client: Client, session: Session) -> None:
@@ -184,8 +180,7 @@ class Tariffs:
             await session.execute(f"BEGIN ISOLATION LEVEL {level}")
         for number in range(READS):
             if waits and number == 1:
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._committing.wait(), WAIT_SECONDS)
+                await self._committing.wait(WAIT_SECONDS)
             began = block.began if is_one_snapshot else client.rank()
             if random.random() < 0.25:
                 await self._read_offer(client, session, random.choice(_OFFER_READS), began)
@@ -227,10 +222,10 @@ class Tariffs:
             if level:
                 await session.execute(f"BEGIN ISOLATION LEVEL {level}")
                 await self._write_block(client.random, level, transaction.elements, session)
-                self._announce_commit()
+                self._committing.send()
                 await session.execute("COMMIT" if commits else "ROLLBACK")
             else:
-                self._announce_commit()
+                self._committing.send()
                 await self._append_one(client.random, client.random.randrange(LISTS), transaction.elements, session)
 
         answer = await client.attempt(write, seconds=OUTLASTING_SECONDS)
@@ -262,7 +257,7 @@ class Tariffs:
         self.offers.append(operation)
 
         async def write(session: Session) -> bool:
-            self._announce_commit()
+            self._committing.send()
             if chance < 0.3:
                 return await copy_in(session, "COPY offers (id, code, v) FROM STDIN", b"1\t1\t%d\n" % value, random)
             return await succeeds(session, (_OFFER if chance < 0.6 else random.choice(_OFFER_REMOVALS)).format(value))
