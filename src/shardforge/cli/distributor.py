@@ -53,8 +53,8 @@ class Distributor:
         if self._processes == 1 and self._is_reserved() and not self._keeps_clients():
             self._hold_clients(1, HELD_SECONDS)
 
-    def _hand_on(self, client: socket.socket) -> bool:
-        return not self._keeps_clients() and self._links.hand_on(client)
+    def _hand_on(self, client: socket.socket, is_direct: bool) -> bool:
+        return not self._keeps_clients() and self._links.hand_on(client, is_direct)
 
     def _keeps_clients(self) -> bool:
         """Whether this process serves its machine's follower reads, which a stand-in cannot: it lacks the meta shard.

@@ -114,11 +114,14 @@ class Links:
         del self._shares[link]
         link.close()
 
-    def hand_on(self, client: socket.socket) -> bool:
+    def hand_on(self, client: socket.socket, is_direct: bool = False) -> bool:
         """Pass a client to the process with the fewest clients. Returns False if this process should keep it.
 
-        Ties go to another process, because the first process may also be the controller.
+        Ties go to another process, because the first process may also be the controller. A client of the direct port
+        stays, unless this process has been reserved since it opened that port.
         """
+        if is_direct and not self._is_spared():
+            return False
         now = asyncio.get_running_loop().time()
         for link in [link for link, share in self._shares.items() if share.hangs(now)]:
             self._read(link)  # its report may just be unread, if this process is busy with a burst of clients

@@ -205,10 +205,10 @@ class Listener:
         self.holds_clients = False
         """If true, PostgreSQL clients wait until `release_clients`, because no other process can take them yet."""
         self._held: dict[_Socket, tuple[bytes, asyncio.TimerHandle]] = {}
-        self.hand_on: Callable[[socket.socket], bool] | None = None
+        self.hand_on: Callable[[socket.socket, bool], bool] | None = None
         """Passes a PostgreSQL client to another process of this machine (`handover.py`).
 
-        Returns False to keep it here.
+        The second argument is whether the client came to the direct port. Returns False to keep it here.
         """
         self._direct_port = 0
 
@@ -228,7 +228,7 @@ class Listener:
         return name[0], name[1]
 
     def open_direct_port(self, avoided: Container[int]) -> int:
-        """Listen on a second port too, whose clients are never handed over. It is the next free one.
+        """Listen on a second port too, for PostgreSQL clients that want this process. It is the next free one.
 
         Returns its distance from the first port, which is none of `avoided`, or 0 if it cannot be opened.
         """
@@ -370,11 +370,12 @@ class Listener:
 
     def _place(self, sock: _Socket, said: bytes) -> None:
         """Dispatch a connection according to its first bytes."""
-        first = said[:1]
-        if not first or not (self.takes_clients or first == b"S"):
+        first, is_direct = said[:1], bool(said) and self._is_direct(sock)
+        # Any role can have the direct port opened, so it offers nothing but a login to SQL.
+        if not first or not (self.takes_clients or first == b"S") or (is_direct and not is_postgres_client(said)):
             sock.close()
             return
-        if self.hand_on is not None and is_postgres_client(said) and not self._is_direct(sock) and self.hand_on(sock):
+        if self.hand_on is not None and is_postgres_client(said) and self.hand_on(sock, is_direct):
             sock.close()
             return
         if sock.fileno() >= self._client_fd_limit and first != b"S":

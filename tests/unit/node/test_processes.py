@@ -278,6 +278,15 @@ async def test_a_client_goes_to_the_process_with_the_fewest(loop: str) -> None:
 
 
 @pytest.mark.parametrize("loop", LOOPS)
+async def test_the_direct_port_keeps_its_clients_until_the_process_is_reserved(loop: str) -> None:
+    async with machine() as two:
+        two.port += two.first.listener.open_direct_port(())
+        assert [await two.client() for _ in range(3)] == ["1"] * 3
+        two.is_spared = True
+        assert await two.client() == "2"
+
+
+@pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("is_held", [False, True])
 async def test_a_burst_of_clients_is_spread(loop: str, *, is_held: bool) -> None:
     async with machine() as two:

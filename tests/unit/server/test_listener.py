@@ -219,14 +219,17 @@ async def test_a_protocol_learns_of_the_end_of_a_connection_that_is_aborted_at_i
         await asyncio.wait_for(lost.wait(), 5)
 
 
-async def test_clients_of_the_direct_port_are_not_handed_over(loop: str) -> None:
-    listener = Listener(Callers(lambda _tls, ticket: Named(b"postgres", ticket)), Lobby(1 << 30), 60)
+async def test_the_direct_port_serves_only_clients_of_postgresql(loop: str) -> None:
+    def named(*given: Any) -> Named:
+        return Named(b"any", given[-1])
+
+    listener = Listener(Callers(named, named, named), Lobby(1 << 30), 60)
     _, port = await listener.listen("127.0.0.1", 0)
-    listener.hand_on = lambda _sock: True
     try:
         distance = listener.open_direct_port({1, 2})
         assert listener.open_direct_port(()) == distance > 2
-        assert (await ask(port, b"\0"), await ask(port + distance, b"\0")) == (b"", b"postgres:\0")
+        assert [await ask(port, first) for first in (b"\0", b"S", b"P")] == [b"any:\0", b"any:S", b"any:P"]
+        assert [await ask(port + distance, first) for first in (b"\0", b"S", b"P")] == [b"any:\0", b"", b""]
     finally:
         listener.close()
         await listener.abort()
