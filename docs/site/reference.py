@@ -160,7 +160,8 @@ def _definition(module: str, name: str) -> Iterator[str]:
         return
     assert isinstance(node, ast.ClassDef)
     bases = f"({', '.join(map(ast.unparse, node.bases))})" if node.bases else ""
-    fields = [f"\n    {ast.unparse(one)}" for one in node.body if isinstance(one, ast.Assign | ast.AnnAssign)]
+    lines = [ast.unparse(one) for one in node.body if isinstance(one, ast.Assign | ast.AnnAssign)]
+    fields = [f"\n    {line}" for line in lines if not line.startswith("_")]
     yield f"```python\nclass {name}{bases}{':' * bool(fields)}{''.join(fields)}\n```"
     yield _prose(ast.get_docstring(node))
     methods = [one for one in filter(_is_public, node.body) if f"{name}.{one.name}" not in INTERNAL]

@@ -27,7 +27,7 @@ def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psyco
 
 def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]:
     """Return the `require_auth` option that `connect` adds, if any."""
-    given = _effective_options(dsn, options)
+    given = effective_options(dsn, options)
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)
     hosts = given.get("hostaddr", given.get("host", "")).split(",")
     if "service" in given:  # psycopg also resolves the host, and ignores the service file
@@ -40,7 +40,7 @@ def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]
     return {"require_auth": "!password" if is_foreign else "!password,!md5"}
 
 
-def _effective_options(dsn: str, options: dict[str, Any]) -> dict[str, str]:
+def effective_options(dsn: str, options: dict[str, Any]) -> dict[str, str]:
     """Return the options that libpq combines from the arguments, a service file and the environment.
 
     libpq reveals them only on a connection. The invalid port makes this one fail before it opens a socket.

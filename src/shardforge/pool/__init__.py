@@ -14,7 +14,8 @@ change only which idle connection a request gets, and where a new connection goe
     queries      the pool's own queries, which have a timeout
 
 Invariants: routing never fails a checkout that the library's pool would have served. A connection to an address that
-the cluster has named is used only once it has proved to be in that cluster. This package imports no server code.
+the cluster has named is used only once it has proved to be in the cluster of the connection string, and logs in by
+SCRAM (`config/libpq.py`). This package imports no server code.
 """
 
 from shardforge.pool.tenants import use_tenant

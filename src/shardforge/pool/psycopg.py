@@ -17,8 +17,8 @@ from typing import Any, Final
 from psycopg import AsyncConnection, Connection
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, PoolTimeout
 
-from shardforge.pool.checkout import RESTARTED_BY_FORK, SIZE, Checkouts, blocking, parameters_for, run_now
-from shardforge.pool.queries import AnyConnection, Wait
+from shardforge.pool.checkout import SIZE, Checkouts, blocking, parameters_for, run_now
+from shardforge.pool.queries import AnyConnection
 from shardforge.pool.routing import REFRESH_SECONDS, Request
 from shardforge.pool.tenants import use_tenant
 from shardforge.scheduler.readiness import becomes_ready, is_ready
@@ -37,24 +37,14 @@ class TenantPool(ConnectionPool[Connection[Any]]):
 
     `table` is any table with the shard key. A moved leader is noticed within `refresh_seconds`. `max_size` limits the
     connections to all processes together. The other arguments are those of `ConnectionPool`, and `connect_timeout`
-    defaults to 5 s. The pool opens at its first use, and starts empty in a forked process.
+    defaults to 10 s.
     """
 
     def __init__(self, conninfo: Any = "", *, table: str, refresh_seconds: float = REFRESH_SECONDS, **options: Any):
-        self._arguments = conninfo, table, refresh_seconds, _with_defaults(options)
-        self._initialize()
-        RESTARTED_BY_FORK.add(self)
-        if options.get("open"):
-            self.open()
-
-    def _initialize(self) -> None:
-        conninfo, table, refresh_seconds, options = self._arguments
+        options = _with_defaults(options, Connection)
+        self._routing = _Routing(Checkouts(table, refresh_seconds, blocking(is_ready)), options, run_now)
+        options["connection_class"] = self._routing
         super().__init__(conninfo, **options)
-        self._routing = _Routing(self, table, refresh_seconds, blocking(is_ready), run_now)
-
-    def _restart(self) -> None:
-        if not self.closed:
-            self._initialize()
 
     @contextmanager
     def connection(  # type: ignore[override]
@@ -68,14 +58,12 @@ class TenantPool(ConnectionPool[Connection[Any]]):
 
     def getconn(self, timeout: float | None = None) -> Connection[Any]:
         """Take a connection for the tenant of `use_tenant`. Return it with `putconn`."""
-        if self.closed:
-            self.open()
-        return run_now(self._routing.checkouts.check_out(_Source[Connection[Any]](self, super().getconn, timeout)))
+        return run_now(self._routing.check_out(self, super().getconn, timeout))
 
-    def putconn(self, conn: Connection[Any]) -> None:
-        """Return a connection that `getconn` has lent."""
-        if conn in self._routing.checkouts.links or getattr(conn, "_pool", None) is not self:  # else it is the parent's
-            super().putconn(conn)
+    def drain(self) -> None:
+        """Replace all connections, and look up all tenants again. The connection string may lead elsewhere by now."""
+        self._routing.checkouts.router.follow(None)
+        super().drain()
 
     def _get_ready_connection(self, timeout: float | None) -> Connection[Any] | None:
         return super()._get_ready_connection(timeout) if self._routing.choose(self) else None
@@ -85,18 +73,10 @@ class AsyncTenantPool(AsyncConnectionPool[AsyncConnection[Any]]):
     """Like `TenantPool`, for asyncio. It extends `psycopg_pool.AsyncConnectionPool`."""
 
     def __init__(self, conninfo: Any = "", *, table: str, refresh_seconds: float = REFRESH_SECONDS, **options: Any):
-        self._arguments = conninfo, table, refresh_seconds, _with_defaults(options)
-        self._initialize()
-        RESTARTED_BY_FORK.add(self)
-
-    def _initialize(self) -> None:
-        conninfo, table, refresh_seconds, options = self._arguments
+        options = _with_defaults(options, AsyncConnection)
+        self._routing = _Routing(Checkouts(table, refresh_seconds, becomes_ready), options, lambda steps: steps)
+        options["connection_class"] = self._routing
         super().__init__(conninfo, **options)
-        self._routing = _Routing(self, table, refresh_seconds, becomes_ready, lambda steps: steps)
-
-    def _restart(self) -> None:
-        if not self.closed:
-            self._initialize()
 
     @asynccontextmanager
     async def connection(  # type: ignore[override]
@@ -110,9 +90,12 @@ class AsyncTenantPool(AsyncConnectionPool[AsyncConnection[Any]]):
 
     async def getconn(self, timeout: float | None = None) -> AsyncConnection[Any]:
         """See `TenantPool.getconn`."""
-        if self.closed:
-            await self.open()
-        return await self._routing.checkouts.check_out(_Source[AsyncConnection[Any]](self, super().getconn, timeout))
+        return await self._routing.check_out(self, super().getconn, timeout)
+
+    async def drain(self) -> None:
+        """See `TenantPool.drain`."""
+        self._routing.checkouts.router.follow(None)
+        await super().drain()
 
     async def _get_ready_connection(self, timeout: float | None) -> AsyncConnection[Any] | None:
         return await super()._get_ready_connection(timeout) if self._routing.choose(self) else None
@@ -121,8 +104,9 @@ class AsyncTenantPool(AsyncConnectionPool[AsyncConnection[Any]]):
 type _Pool = TenantPool | AsyncTenantPool
 
 
-def _with_defaults(options: dict[str, Any]) -> dict[str, Any]:
-    return {"min_size": 1, "max_size": max(SIZE, options.get("min_size", 0)), **options, "open": False}
+def _with_defaults(options: dict[str, Any], connection_class: type) -> dict[str, Any]:
+    size = max(SIZE, options.get("min_size", 0))
+    return {"min_size": 1, "max_size": size, "connection_class": connection_class, **options}
 
 
 async def _result[T](value: T | Awaitable[T]) -> T:
@@ -130,22 +114,29 @@ async def _result[T](value: T | Awaitable[T]) -> T:
 
 
 class _Routing:
-    """Chooses a pool's idle connections, and replaces its `connection_class` to direct the new ones."""
+    """Chooses a pool's idle connections, and acts as its `connection_class` to direct the new ones."""
 
-    def __init__(self, pool: Any, table: str, refresh_seconds: float, wait: Wait, run: Callable[[Any], Any]) -> None:
-        self.checkouts = Checkouts(table, refresh_seconds, wait)
+    def __init__(self, checkouts: Checkouts, options: dict[str, Any], run: Callable[[Any], Any]) -> None:
+        self.checkouts = checkouts
         self._run = run
-        self._wanted: deque[str | None] = deque(maxlen=pool.max_size)
+        self._connection_class = options["connection_class"]
+        self._wanted: deque[str | None] = deque(maxlen=options["max_size"] or SIZE)
         """The addresses for the next connections, which the pool opens in the background."""
-        self._connection_class, pool.connection_class = pool.connection_class, self
+
+    async def check_out[C: AnyConnection](
+        self, pool: _Pool, getconn: Callable[[float], C | Awaitable[C]], timeout: float | None
+    ) -> C:
+        """Take a connection with the library's `getconn`."""
+        return await self.checkouts.check_out(_Source[C](pool, self.checkouts, getconn, timeout))
 
     def choose(self, pool: _Pool) -> bool:
         """Move the best idle connection to the front, or return False to wait for a new one. The pool is locked."""
         idle: deque[Any] = pool._pool
         request, links = _request.get(), self.checkouts.links
-        if idle and pool._growing:  # it opens one at a time, and keeps retrying that one while the servers are full
+        # It opens one at a time, and keeps retrying that one while the servers are full.
+        if (idle or request.is_optional) and pool._growing:
             request.may_open = False
-        has_room = pool._nconns < pool.max_size
+        has_room = pool.get_stats()["pool_size"] < pool.max_size
         place = self.checkouts.router.pick(request, [links[one] for one in idle], has_room=has_room)
         if request.opens:
             self._wanted.append(request.wanted)
@@ -171,8 +162,7 @@ class _Dialer:
         self._connection_class, self._conninfo, self._options = connection_class, conninfo, options
 
     async def open(self, address: str | None) -> AnyConnection:
-        given = self._options if "connect_timeout" in self._options else self._conninfo
-        options = self._options | parameters_for(address, given)
+        options = self._options | parameters_for(address, self._conninfo, self._options)
         opened: AnyConnection = await _result(self._connection_class.connect(self._conninfo, **options))
         return opened
 
@@ -184,14 +174,15 @@ class _Dialer:
 
 
 class _Source[C: AnyConnection]:
-    def __init__(self, pool: Any, getconn: Callable[[float], Any], timeout: float | None) -> None:
-        self._pool, self._getconn = pool, getconn
+    def __init__(self, pool: Any, checkouts: Checkouts, getconn: Callable[[float], Any], timeout: float | None) -> None:
+        self._pool, self._checkouts, self._getconn = pool, checkouts, getconn
         self._timeout: float = pool.timeout if timeout is None else timeout
         self._deadline = perf_counter() + self._timeout
 
     async def get(self, request: Request) -> C:
         seconds = self._deadline - perf_counter()
-        request.has_spare = request.may_open and request.wanted is not None and bool(self._pool._pool)
+        if request.may_open and request.wanted is not None:
+            request.has_spare = request.is_optional or self._pool.get_stats()["pool_available"] > 0
         token = _request.set(request)
         try:
             held: C = await _result(self._getconn(min(seconds / 2, LOGIN_SECONDS) if request.has_spare else seconds))
@@ -199,14 +190,13 @@ class _Source[C: AnyConnection]:
             raise PoolTimeout(f"couldn't get a connection after {self._timeout:.2f} sec") from None
         finally:
             _request.reset(token)
+        try:
+            await self._checkouts.test(request, held)
+        except BaseException:
+            held.pgconn.finish()  # with `close_returns`, `close` would return it to the pool
+            await self.put(held)
+            raise
         return held
 
     async def put(self, held: C) -> None:
         await _result(self._pool.putconn(held))
-
-    async def discard(self, held: C) -> None:
-        held.pgconn.finish()  # with `close_returns`, `close` would return it to the pool
-        await self.put(held)
-
-    def unwrap(self, held: C) -> AnyConnection:
-        return held

@@ -6,6 +6,7 @@ They go directly through libpq, so they have a timeout, open no transaction, and
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from psycopg import AsyncConnection, Connection, OperationalError
@@ -32,18 +33,30 @@ class RejectedError(Exception):
         self.sqlstate = sqlstate
 
 
+class HungError(OperationalError):
+    """The server has not answered in time, so the connection is unusable."""
+
+
+def is_in_transaction(connection: AnyConnection) -> bool:
+    """Whether a callback of the user has begun a transaction, which the pool's queries must stay out of."""
+    return connection.pgconn.transaction_status in (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+
+
 async def ping(connection: AnyConnection, wait: Wait) -> None:
     """Make a round trip. Raises like `look_up`."""
     await _row(connection, wait, "", (), PING_SECONDS)
 
 
-async def cluster_of(connection: AnyConnection, wait: Wait) -> str | None:
-    """Return the id of the connection's cluster. Raises like `look_up`."""
-    return (await _row(connection, wait, "SELECT pg_catalog.shardforge_cluster_id()", (), PING_SECONDS))[0]
+async def cluster_of(connection: AnyConnection, wait: Wait, seconds: float) -> str | None:
+    """Return the id of the connection's cluster, or None if the server does not tell. Raises OperationalError."""
+    if not is_in_transaction(connection):
+        with suppress(RejectedError):
+            return (await _row(connection, wait, "SELECT pg_catalog.shardforge_cluster_id()", (), seconds))[0]
+    return None
 
 
 async def look_up(connection: AnyConnection, wait: Wait, table: str, key: Key) -> Answer:
-    """Ask for a tenant's leader. Raises RejectedError, or else TimeoutError or OperationalError if it is unusable."""
+    """Ask for a tenant's leader. Raises RejectedError, or OperationalError if the connection is unusable."""
     values = "".join(f", ${number}" for number in range(2, len(key) + 2))
     text = f"SELECT *, pg_catalog.shardforge_cluster_id() FROM pg_catalog.shardforge_leader($1{values})"
     address, shard, epoch, cluster = await _row(connection, wait, text, (table, *key), LOOKUP_SECONDS)
@@ -60,7 +73,7 @@ async def _row(
         has_unsent = bool(libpq.flush())
         if libpq.is_busy():
             if not await wait(libpq.socket, has_unsent, max(deadline - perf_counter(), 0.0)):
-                raise TimeoutError(f"no response within {seconds:g} s")
+                raise HungError(f"no response within {seconds:g} s")
             libpq.consume_input()
         elif (result := libpq.get_result()) is not None:
             results.append(result)

@@ -19,6 +19,11 @@ from shardforge.pool.tenants import Key
 REFRESH_SECONDS: Final = 5.0
 CONNECT_SECONDS: Final = 2
 """The timeout of a connection to an address. It is the shortest that psycopg allows."""
+CONFIRM_SECONDS: Final = 60.0
+"""A new connection to an address is preceded by one through the connection string, if the last one is this old.
+
+Otherwise a pool would stay with its cluster after a change of DNS, however often it recycles its connections.
+"""
 BACKOFF_SECONDS_MIN: Final = 1.0
 BACKOFF_SECONDS_MAX: Final = 30.0
 EXPLORING_PAUSE: Final = 5
@@ -41,7 +46,7 @@ class Link:
 
     address: str | None
     cluster: str | None
-    """The id of the cluster that the address led to."""
+    """The id of the cluster that the address led to, or None if the server did not tell."""
     used_at: float
     wanted_at: float
     """When a tenant of its process last got it."""
@@ -49,15 +54,25 @@ class Link:
 
 @dataclass(slots=True)
 class Request:
-    """One attempt to get a connection from the library's pool."""
+    """A request for a connection from the library's pool."""
 
     wanted: str | None
+    due: Key | None = None
+    """The tenant to look up on the connection, until that is done."""
+    elsewhere: str | None = None
+    """The result of that lookup, if neither the request nor the connection had that address."""
+    is_optional: bool = False
+    """Whether the caller already has a connection, and takes another only if that leads to `wanted`."""
     may_open: bool = True
     """Whether the pool may open a connection although it has an idle one."""
     has_spare: bool = False
     """Whether the pool had an idle connection, to which the request can fall back."""
     opens: bool = False
     """Whether `Router.pick` has decided on a new connection to `wanted`."""
+
+
+class NothingBetterError(Exception):
+    """The pool can offer an optional request no connection to its leader."""
 
 
 class Answer(NamedTuple):
@@ -84,13 +99,14 @@ class Router:
     def __init__(self, clock: Callable[[], float], refresh_seconds: float = REFRESH_SECONDS) -> None:
         self.now = clock
         self.cluster: str | None = None
-        """The id of the cluster that answers the lookups."""
+        """The id of the cluster to which the connection string has last led. No other cluster's addresses are used."""
         self._lock = threading.Lock()
         self._map = TenantMap(refresh_seconds)
         self._health: OrderedDict[str | None, _Health] = OrderedDict()
         self._can_connect = True
         """False after a failed connection attempt, when a closed connection might be irreplaceable."""
-        self._look_up_at = self._explore_at = self._replace_at = -inf
+        self._refresh_seconds = refresh_seconds
+        self._look_up_at = self._explore_at = self._replace_at = self._confirm_at = -inf
 
     # ---- tenants ---------------------------------------------------------------------------------
 
@@ -100,24 +116,36 @@ class Router:
             now = self.now()
             return self._map.address_of(key), now >= self._look_up_at and self._map.claim_lookup(key, now)
 
-    def learn(self, key: Key, answer: Answer | None) -> None:
-        """Record the answer to a lookup, or None if the server rejected it."""
+    def learn(self, key: Key, answer: Answer | None, link: Link) -> str | None:
+        """Record the answer to a lookup on a connection, or None if it was rejected. Returns the tenant's address."""
         with self._lock:
-            if answer is None:
-                self._map.learn(key, None, None, self.now())
-                return
-            if answer.cluster != self.cluster:  # the connection string may lead to a promoted standby by now
-                self.cluster = answer.cluster
+            now = self.now()
+            if answer is not None and self.cluster is None and link.cluster is None:  # it has been upgraded
+                self.cluster = link.cluster = answer.cluster
+            if answer is not None and answer.cluster == self.cluster:
+                self._map.learn(key, answer.address, answer.shard, now)
+                return answer.address
+            self._map.learn(key, None, None, now)
+            if self.cluster is None:  # such a server would reject the lookups of all other tenants too
+                self._look_up_at = now + self._refresh_seconds
+            return None
+
+    def follow(self, cluster: str | None) -> None:
+        """Record where the connection string leads now, and forget everything about any other cluster."""
+        with self._lock:
+            self._confirm_at = self.now() + CONFIRM_SECONDS
+            if cluster != self.cluster:
+                self.cluster, self._look_up_at = cluster, -inf
                 self._map.clear()
                 self._health.clear()
-            self._map.learn(key, answer.address, answer.shard, self.now())
 
     # ---- idle connections ------------------------------------------------------------------------
 
     def pick(self, request: Request, idle: Sequence[Link], *, has_room: bool) -> int | None:
         """Return the position of the idle connection to use, or None for a new one. `idle` is in order of return.
 
-        If it sets `request.opens` and also returns a position, the new connection must replace that one.
+        If it sets `request.opens` and also returns a position, the new connection must replace that one. Raises
+        NothingBetterError.
         """
         with self._lock:
             now, wanted = self.now(), request.wanted
@@ -128,21 +156,24 @@ class Router:
                         idle[place].wanted_at = now
                         return place
             spare = min(reversed(range(len(idle))), key=lambda place: idle[place].wanted_at, default=None)
-            if wanted is None or not request.may_open or not self._may_try(wanted, now):
-                return spare
-            health = self._health_of(wanted)
-            if now < health.claimed_until:
-                return spare
-            if not has_room:
-                if spare is None or now - idle[spare].wanted_at < SURPLUS_SECONDS:
-                    return spare
-                if now < self._replace_at or not self._can_connect:
-                    return spare
-                self._replace_at = now + REPLACE_SECONDS
-            if not health.is_proven:  # only one request at a time risks the timeout
-                health.claimed_until = now + CONNECT_SECONDS
-            request.opens = True
-            return None if has_room else spare
+            has_surplus = spare is not None and now - idle[spare].wanted_at >= SURPLUS_SECONDS
+            if wanted is not None and request.may_open and (has_room or has_surplus):
+                request.opens = self._claim_login(wanted, now, replaces=not has_room)
+            if request.is_optional and not request.opens:
+                raise NothingBetterError
+            return None if request.opens and has_room else spare
+
+    def _claim_login(self, address: str, now: float, *, replaces: bool) -> bool:
+        health = self._health_of(address)
+        if not self._may_try(address, now) or now < health.claimed_until:
+            return False
+        if replaces:
+            if now < self._replace_at or not self._can_connect:
+                return False
+            self._replace_at = now + REPLACE_SECONDS
+        if not health.is_proven:  # only one request at a time risks the timeout
+            health.claimed_until = now + CONNECT_SECONDS
+        return True
 
     def is_doomed(self, link: Link) -> bool:
         """Whether a connection must be closed untested, because its process has hung or is in another cluster."""
@@ -164,9 +195,20 @@ class Router:
 
     # ---- new connections -------------------------------------------------------------------------
 
+    def claim_confirmation(self) -> bool:
+        """Return whether the caller should find out where the connection string leads. Only one caller is chosen."""
+        with self._lock:
+            now = self.now()
+            if self.cluster is None or now < max(self._confirm_at, self._health_of(None).retry_at):
+                return False
+            self._confirm_at = now + CONFIRM_SECONDS
+            return True
+
     def targets(self, wanted: str | None) -> list[str | None]:
         """Return the addresses to try for a new connection, in order."""
         with self._lock:
+            if self.cluster is None:
+                return [None]
             now = self.now()
             first = [wanted] if wanted is not None and self._may_try(wanted, now) else []
             proven = (address for address, health in self._health.items() if health.is_proven)
@@ -178,7 +220,7 @@ class Router:
                 return [*first, other, None]
             return [None, other]
 
-    def note_connected(self, address: str | None, began: float) -> Link:
+    def note_connected(self, address: str | None, cluster: str | None, began: float) -> Link:
         """Record a successful attempt that started at `began`, and return the new connection's link."""
         with self._lock:
             now, health = self.now(), self._health_of(address)
@@ -188,7 +230,7 @@ class Router:
                 self._avoid_connection_string(now)
             self._health.move_to_end(address)  # so that `targets` rotates
             self._can_connect = True
-            return Link(address, self.cluster, now, -inf if address is None else now)
+            return Link(address, cluster, now, -inf if address is None else now)
 
     def note_failed(self, address: str | None, began: float) -> bool:
         """Record a failed attempt that started at `began`. Returns whether it is the first since a success."""

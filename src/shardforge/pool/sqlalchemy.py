@@ -1,6 +1,7 @@
 """Pools for SQLAlchemy's `postgresql+psycopg` engines. One engine, with its events and caches, serves all tenants.
 
-SQLAlchemy has no public way to choose an idle connection, so these replace the queue of its `QueuePool`.
+SQLAlchemy has no public way to choose an idle connection, so these replace the queue of its `QueuePool`. The extra
+`shardforge[sqlalchemy]` therefore pins its minor version.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from sqlalchemy.pool import AsyncAdaptedQueuePool, ConnectionPoolEntry, PoolProx
 from sqlalchemy.util import await_
 from sqlalchemy.util.queue import AsyncAdaptedQueue, Empty, Queue
 
-from shardforge.pool.checkout import RESTARTED_BY_FORK, SIZE, Checkouts, blocking, parameters_for, run_now
+from shardforge.pool.checkout import SIZE, Checkouts, blocking, parameters_for, run_now
 from shardforge.pool.queries import AnyConnection
 from shardforge.pool.routing import REFRESH_SECONDS, Request
 from shardforge.scheduler.readiness import becomes_ready, is_ready
@@ -47,8 +48,7 @@ class TenantQueuePool(QueuePool):
         create_engine(url, poolclass=TenantQueuePool, table="task", refresh_seconds=5, pool_size=20, max_overflow=0)
 
     `table` and `refresh_seconds` are those of `TenantPool`. `pool_size` and `max_overflow` limit the connections to all
-    processes together. The driver must be psycopg, and the engine cannot have a `creator`. The pool starts empty in a
-    forked process.
+    processes together. The driver must be psycopg, and the engine cannot have a `creator`.
     """
 
     _queue_class: Any = _Queue
@@ -62,37 +62,23 @@ class TenantQueuePool(QueuePool):
         max_overflow: int = 0,
         **options: Any,
     ) -> None:
-        if isinstance(creator, _Creator):  # `recreate` passes only the arguments of a QueuePool
+        dialect, is_first = options["dialect"], not isinstance(creator, _Creator)
+        if not is_first:  # `recreate` passes only the arguments of a QueuePool, and keeps the listeners
             creator, table, refresh_seconds = creator.arguments
-        elif options["dialect"].driver != "psycopg":
+        elif dialect.driver != "psycopg":
             raise exc.ArgumentError("this pool needs a postgresql+psycopg URL")
-        else:
-            event.listen(options["dialect"], "do_connect", _direct)
-        self._creator_arguments = creator, table, refresh_seconds
-        self._options: dict[str, Any] = options | {
-            "pool_size": pool_size,
-            "max_overflow": max_overflow,
-            "use_lifo": False,
-        }
-        self._restart()
-        self._options |= {"events": None, "_dispatch": None}  # the listeners stay registered
-        RESTARTED_BY_FORK.add(self)
-
-    def _restart(self) -> None:
-        _, table, refresh_seconds = self._creator_arguments
         self._checkouts = Checkouts(table, refresh_seconds, blocking(self._is_ready))
-        super().__init__(_Creator(self._creator_arguments, self._checkouts, self._options["dialect"]), **self._options)
+        wrapped = _Creator((creator, table, refresh_seconds), self._checkouts, dialect)
+        super().__init__(wrapped, pool_size, max_overflow, **options | {"use_lifo": False})
+        if is_first:
+            event.listen(dialect, "do_connect", _direct)
+            event.listen(self, "checkout", _test, insert=True)  # before the user's, which may begin a transaction
 
     _is_ready = staticmethod(is_ready)
 
     def connect(self) -> PoolProxiedConnection:
         """Check out a connection. The engine calls this."""
         return run_now(self._checkouts.check_out(_Source(self)))
-
-    def _do_return_conn(self, record: ConnectionPoolEntry) -> None:
-        connection = record.driver_connection
-        if connection is None or connection in self._checkouts.links:  # otherwise the parent process has opened it
-            super()._do_return_conn(record)
 
 
 class AsyncTenantQueuePool(TenantQueuePool, AsyncAdaptedQueuePool):
@@ -105,8 +91,14 @@ class AsyncTenantQueuePool(TenantQueuePool, AsyncAdaptedQueuePool):
         return await_(becomes_ready(socket, writes, seconds))
 
 
-def _direct(_dialect: object, _entry: object, _arguments: object, parameters: dict[str, Any]) -> None:
-    parameters.update(parameters_for(_address.get(), parameters))
+def _direct(_dialect: object, _entry: object, arguments: list[str], parameters: dict[str, Any]) -> None:
+    parameters.update(parameters_for(_address.get(), parameters.get("conninfo", "".join(arguments)), parameters))
+
+
+def _test(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+    """Test a connection that is being checked out. SQLAlchemy closes it if a listener raises."""
+    if (source := _source.get()) is not None:
+        source.test(cast("AnyConnection", entry.driver_connection))
 
 
 class _Creator:
@@ -150,24 +142,30 @@ class _Source:
     def choose(self, idle: deque[ConnectionPoolEntry], *, may_grow: bool) -> None:
         """Move the best entry to the front, or raise Empty to make the pool add one. An entry may be disconnected."""
         request, checkouts = self._request, self._pool._checkouts
-        connected = [entry for entry in idle if entry.dbapi_connection is not None]
-        vacant = next((entry for entry in idle if entry.dbapi_connection is None), None)
+        entries = list(idle)  # the garbage collector may return an abandoned connection meanwhile, in this thread
+        connected = [entry for entry in entries if entry.dbapi_connection is not None]
+        vacant = next((entry for entry in entries if entry.dbapi_connection is None), None)
         links = [checkouts.links[cast("AnyConnection", entry.driver_connection)] for entry in connected]
         # An overflow connection would be closed on its return, so none is opened only to reach a leader.
-        has_room = vacant is not None or (may_grow and (self._pool.overflow() < 0 or not idle))
+        must_grow = not entries and not request.is_optional
+        has_room = vacant is not None or (may_grow and (self._pool.overflow() < 0 or must_grow))
         place = checkouts.router.pick(request, links, has_room=has_room)
         request.has_spare = request.opens and bool(connected)
         # The pool reconnects an entry that is too old, and all entries after a lost connection.
         self.target = request.wanted if request.opens else None if place is None else links[place].address
         chosen = vacant if place is None else connected[place]
         if chosen is None:
-            if idle:
+            if entries:
                 raise Empty
             return
         idle.remove(chosen)
         idle.appendleft(chosen)
         if request.opens:
             chosen.invalidate(soft=True)
+
+    def test(self, connection: AnyConnection) -> None:
+        """See `Checkouts.test`."""
+        run_now(self._pool._checkouts.test(self._request, connection))
 
     async def get(self, request: Request) -> PoolProxiedConnection:
         self._request, self._attempts = request, self._attempts + 1
@@ -181,9 +179,3 @@ class _Source:
 
     async def put(self, held: PoolProxiedConnection) -> None:
         held.close()
-
-    async def discard(self, held: PoolProxiedConnection) -> None:
-        held.invalidate()
-
-    def unwrap(self, held: PoolProxiedConnection) -> AnyConnection:
-        return cast("AnyConnection", held.driver_connection)

@@ -7,11 +7,13 @@ import logging
 import os
 import random
 import signal
+import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -24,7 +26,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from shardforge.ids import node_of_session
-from shardforge.pool import queries, use_tenant
+from shardforge.pool import checkout, queries, use_tenant
 from shardforge.pool.psycopg import AsyncTenantPool, TenantPool
 from shardforge.pool.routing import QUIET_SECONDS, Answer
 from shardforge.pool.sqlalchemy import AsyncTenantQueuePool, TenantQueuePool
@@ -61,7 +63,10 @@ class Client:
         self._thread.start()
         options = {"table": "task", **options}
         if "psycopg" in kind:
-            self.pool: Any = (AsyncTenantPool if "async" in kind else TenantPool)(dsn, max_size=size, **options)
+            create: Any = AsyncTenantPool if "async" in kind else TenantPool
+            self.pool: Any = create(dsn, max_size=size, open=False, **options)
+            if opening := self.pool.open():
+                self._run(opening)
         else:
             create = create_async_engine if "async" in kind else sqlalchemy.create_engine
             options["poolclass"] = AsyncTenantQueuePool if "async" in kind else TenantQueuePool
@@ -258,16 +263,20 @@ def test_a_node_without_a_majority_is_not_used(monkeypatch, caplog) -> None:
     async def outdated(*given: Any) -> Answer:
         return (await look_up(*given))._replace(address=nodes.node_address(cut_off))
 
-    def offers_stale_reads() -> bool:
-        with psycopg.connect(nodes.node_dsn(cut_off)) as connection:
-            return connection.info.parameter_status("in_hot_standby") == "on"
+    def offers_stale_reads(options: str = "") -> bool:
+        with suppress(psycopg.OperationalError), psycopg.connect(nodes.node_dsn(cut_off), options=options) as stale:
+            assert stale.execute("SELECT shardforge_cluster_id()").fetchall() == cluster_id
+            return stale.info.parameter_status("in_hot_standby") == "on"
+        return False
 
     look_up = queries.look_up
     monkeypatch.setattr(queries, "look_up", outdated)
     with cluster_in_process(nodes=3) as nodes:
         with psycopg.connect(nodes.dsn, autocommit=True) as connection:
             connection.execute(SCHEMA.encode())
+            cluster_id = connection.execute("SELECT shardforge_cluster_id()").fetchall()
         cut_off = nodes.serving % 3 + 1
+        until(lambda: offers_stale_reads("-c shardforge.consistency_level=eventual"))  # it has a copy of every shard
         nodes.partition({cut_off})
         until(offers_stale_reads)
         with closing(Client("psycopg", nodes.node_dsn(nodes.serving))) as client:
@@ -286,7 +295,7 @@ async def test_a_cancelled_checkout_loses_no_connection(dsn, admin, monkeypatch)
             await connection.execute("SELECT 1")
 
     looking_up = asyncio.Event()
-    async with AsyncTenantPool(dsn, table="task", max_size=1) as pool:
+    async with AsyncTenantPool(dsn, table="task", max_size=1, open=False) as pool:
         monkeypatch.setattr(queries, "look_up", endless)
         task = asyncio.create_task(block())
         await looking_up.wait()
@@ -297,44 +306,85 @@ async def test_a_cancelled_checkout_loses_no_connection(dsn, admin, monkeypatch)
         await block()
 
 
-FORK = """
-import os, sys, sqlalchemy
-from psycopg.conninfo import conninfo_to_dict
-from shardforge.pool import use_tenant
-from shardforge.pool.psycopg import TenantPool
-from shardforge.pool.sqlalchemy import TenantQueuePool
+@pytest.mark.parametrize("kind", ["psycopg", "sqlalchemy"])
+def test_a_stranger_at_an_address_does_not_get_the_password(kind, dsn, admin, monkeypatch) -> None:
+    async def through_a_tunnel(*given: Any) -> Answer:
+        return (await look_up(*given))._replace(address=f"127.0.0.1:{stranger.getsockname()[1]}")
 
-pool = TenantPool(sys.argv[1], table="task")
-url = sqlalchemy.URL.create("postgresql+psycopg", query=conninfo_to_dict(sys.argv[1]))
-engine = sqlalchemy.create_engine(url, poolclass=TenantQueuePool, table="task")
-engine.dispose()
-
-def pids():
-    with use_tenant(1), pool.connection() as one, engine.connect() as two:
-        query = "SELECT pg_backend_pid()"
-        return {one.execute(query).fetchone()[0], two.exec_driver_sql(query).scalar()}
-
-def sessions():
-    with pool.connection() as connection:
-        return {pid for (pid,) in connection.execute("SELECT pid FROM pg_stat_activity")}
-
-pids()
-lent = pool.getconn()
-before = sessions()
-if not os.fork():
-    pool.putconn(lent)
-    assert not (pids() | pids()) & before
-    pool.close()
-    engine.dispose()
-    sys.exit()
-assert os.wait()[1] == 0
-assert before <= sessions() and pids() and lent.execute("SELECT 1")
-pool.close()
-"""
+    look_up = queries.look_up
+    monkeypatch.setattr(queries, "look_up", through_a_tunnel)
+    plain = f"{dsn} sslmode=disable gssencmode=disable"
+    with (
+        socket.create_server(("127.0.0.1", 0)) as stranger,
+        closing(Client(kind, plain)) as client,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        served = thread.submit(client.pids, [1] * 20)
+        stranger.settimeout(SECONDS_MAX)
+        with stranger.accept()[0] as caller:
+            assert b"app" in caller.recv(1000)
+            caller.sendall(struct.pack("!cii", b"R", 8, 3))  # AuthenticationCleartextPassword
+            assert PASSWORD.encode() not in caller.recv(1000)
+        assert served.result()
 
 
-def test_a_forked_process_has_its_own_connections(dsn, admin) -> None:
-    subprocess.run([sys.executable, "-c", FORK, dsn], check=True, timeout=SECONDS_MAX)
+async def test_a_lookup_does_not_cost_a_request_its_turn(dsn, admin) -> None:
+    async def block(tenant: int | None) -> None:
+        async with pool.connection(tenant):
+            served.append(tenant)
+
+    served: list[int | None] = []
+    pool = AsyncTenantPool(dsn, table="task", max_size=1, open=False)
+    async with pool, asyncio.TaskGroup() as tasks, pool.connection():
+        for tenant in (1, None):
+            tasks.create_task(block(tenant))
+            await asyncio.sleep(0)
+    assert served == [1, None]
+
+
+@pytest.mark.parametrize("event", ["checkout", "connect"])
+def test_a_listener_of_sqlalchemy_may_begin_a_transaction(event, dsn, admin) -> None:
+    def set_user(connection: Any, *_: Any) -> None:
+        connection.execute("SET app.user_id = 7")
+        fresh.append(connection.info.backend_pid)
+
+    fresh: list[int] = []
+    expected, tenants = leaders(admin), [*TENANTS[:10]] * 2
+    with closing(Client("sqlalchemy", dsn)) as client:
+        sqlalchemy.event.listen(client.pool, event, set_user)
+        assert client.pids([1], "SELECT current_setting('app.user_id')") == ["7"]
+        assert client.nodes(tenants)[10:] == [expected[tenant] for tenant in tenants[10:]]
+        assert len(set(fresh)) <= 3
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "sqlalchemy"])
+def test_the_pool_follows_its_connection_string_to_another_cluster(kind, dsn, admin, monkeypatch) -> None:
+    """As after a change of DNS, while the former cluster keeps running."""
+
+    def resolve(*given: Any) -> None:
+        if given[-1]["hostaddr"]:  # the pool clears it when it connects to a leader
+            given[-1].update(conninfo_to_dict(current[0]))
+
+    def clusters() -> set[Any]:
+        return set(client.pids([1, 7, 42] * 3, "SELECT shardforge_cluster_id()"))
+
+    current, skipped = [dsn], [0.0]
+    monkeypatch.setattr(checkout, "perf_counter", lambda: queries.perf_counter() + skipped[0])
+    options = {"pool_recycle": 0} if kind == "sqlalchemy" else {}
+    with cluster_in_process(nodes=1) as other, closing(Client(kind, dsn, **options)) as client:
+        with psycopg.connect(other.dsn, autocommit=True) as connection:
+            connection.execute(SCHEMA.encode())
+            [(moved_to,)] = connection.execute("SELECT shardforge_cluster_id()")
+        if kind == "sqlalchemy":
+            sqlalchemy.event.listen(client.pool, "do_connect", resolve)
+        assert clusters() == set(admin.execute("SELECT shardforge_cluster_id()").fetchall()[0])
+        current[0] = f"{dsn} sslmode=prefer port={conninfo_to_dict(other.dsn)['port']}"
+        if kind == "psycopg":
+            client.pool.conninfo = current[0]
+            client.pool.drain()
+        else:
+            skipped[0] = 3600.0
+        assert clusters() == {moved_to}
 
 
 def test_the_examples_of_the_guide_run(dsn, admin) -> None:
@@ -353,7 +403,7 @@ def test_the_examples_of_the_guide_run(dsn, admin) -> None:
 
 DJANGO = """
 import sys, types
-import django
+import django, psycopg_pool
 from django.conf import settings
 from psycopg.conninfo import conninfo_to_dict
 
@@ -361,6 +411,9 @@ given = conninfo_to_dict(sys.argv[1])
 names = {{"NAME": "dbname", "USER": "user", "PASSWORD": "password", "HOST": "host", "PORT": "port"}}
 DATABASES = {{"default": {{setting: given[name] for setting, name in names.items()}}}}
 {settings}
+DATABASES["default"]["CONN_HEALTH_CHECKS"] = True
+checks = []
+psycopg_pool.ConnectionPool.check_connection = staticmethod(checks.append)
 MIDDLEWARE = ["__main__.authenticate", "__main__.tenant_middleware"]
 settings.configure(DATABASES=DATABASES, MIDDLEWARE=MIDDLEWARE, ROOT_URLCONF="__main__", ALLOWED_HOSTS=["*"])
 django.setup()
@@ -384,6 +437,7 @@ def view(request):
 
 urlpatterns = [path("", view)]
 print(*[Client().get("/", {{"tenant": tenant}}).text for tenant in sys.argv[2:]])
+assert len(checks) >= len(sys.argv[2:])
 connection.close()
 connection.close_pool()
 """

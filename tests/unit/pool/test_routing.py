@@ -13,11 +13,13 @@ import pytest
 
 from shardforge.pool import use_tenant
 from shardforge.pool.checkout import parameters_for
-from shardforge.pool.routing import REPLACE_SECONDS, Answer, Link, Request, Router
+from shardforge.pool.routing import CONFIRM_SECONDS, REPLACE_SECONDS, Answer, Link, Request, Router
 from shardforge.pool.tenant_map import TenantMap
 from shardforge.pool.tenants import current_key, key_of
+from shardforge.server.authentication import WAIT_SECONDS_MAX
 
 A, B, C = "a:1", "b:1", "c:1"
+LINK = Link(None, "ours", 0, 0)
 
 
 class Clock:
@@ -35,12 +37,13 @@ def clock() -> Clock:
 @pytest.fixture
 def router(clock: Clock) -> Router:
     made = Router(clock)
-    made.learn(("1",), Answer(A, (1, 1), "ours"))
+    made.follow("ours")
+    made.learn(("1",), Answer(A, (1, 1), "ours"), LINK)
     return made
 
 
 def connect(router: Router, *addresses: str | None) -> list[Link]:
-    return [router.note_connected(address, router.now()) for address in addresses]
+    return [router.note_connected(address, router.cluster, router.now()) for address in addresses]
 
 
 def pick(router: Router, wanted: str | None, idle: list[Link], *, has_room: bool) -> tuple[int | None, bool]:
@@ -89,8 +92,8 @@ def test_the_map_evicts_the_least_recently_used_tenant_and_its_shard() -> None:
 
 
 def test_a_leaderless_shard_is_asked_for_sooner_than_a_rejected_tenant(router: Router, clock: Clock) -> None:
-    router.learn(("leaderless",), Answer(None, (2, 1), "ours"))
-    router.learn(("invalid",), None)
+    router.learn(("leaderless",), Answer(None, (2, 1), "ours"), LINK)
+    router.learn(("invalid",), None, LINK)
     clock.seconds += 1
     assert (router.route(("leaderless",)), router.route(("invalid",))) == ((None, True), (None, False))
 
@@ -162,16 +165,43 @@ def test_a_hang_or_another_cluster_dooms_the_existing_connections(router: Router
     clock.seconds += 1
     links += connect(router, A)
     assert list(map(router.is_doomed, links)) == [True, True, False, False, False]
-    router.learn(("2",), Answer(C, (1, 1), "the promoted standby"))
+    router.follow("the promoted standby")
+    assert router.learn(("2",), Answer(C, (1, 1), "ours"), links[3]) is None, "an older connection changes nothing"
     assert list(map(router.is_doomed, links)) == [True, True, True, False, True]
     assert router.route(("1",)) == (None, True)
     assert router.is_quiet(Link(A, None, -inf, -inf))
 
 
-def test_an_address_overrides_only_the_host_the_port_and_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("PGCONNECT_TIMEOUT", raising=False)
-    assert parameters_for("[::1]:5433", {}) == {"host": "::1", "hostaddr": "", "port": "5433", "connect_timeout": 2}
-    assert (parameters_for(None, "host=a"), parameters_for(None, "connect_timeout=9")) == ({"connect_timeout": 5}, {})
+def test_the_connection_string_is_confirmed_once_a_minute_unless_it_is_failing(router: Router, clock: Clock) -> None:
+    assert not router.claim_confirmation()
+    clock.seconds += CONFIRM_SECONDS
+    assert [router.claim_confirmation() for _ in range(2)] == [True, False]
+    clock.seconds += CONFIRM_SECONDS
+    router.note_failed(None, clock())
+    assert not router.claim_confirmation()
+
+
+def test_a_server_without_the_functions_is_rarely_asked_until_it_is_upgraded(clock: Clock) -> None:
+    router = Router(clock, 5)
+    [link] = connect(router, None)
+    router.learn(("1",), None, link)
+    assert (router.route(("2",)), router.targets(A)) == ((None, False), [None])
+    clock.seconds += 5
+    assert router.route(("2",)) == (None, True)
+    assert router.learn(("2",), Answer(A, (1, 1), "ours"), link) == A
+    assert router.targets(A) == [A, None]
+
+
+def test_an_address_keeps_the_checks_of_the_user_and_adds_one(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
+    for name in ("PGCONNECT_TIMEOUT", "PGREQUIREAUTH"):
+        monkeypatch.delenv(name, raising=False)
+    expected = {"host": "::1", "hostaddr": "", "port": 5433, "connect_timeout": 2, "require_auth": "!password,!md5"}
+    assert parameters_for("[::1]:5433", "sslmode=verify-full", {"autocommit": True}) == expected
+    assert parameters_for(None, "host=a", {})["connect_timeout"] > WAIT_SECONDS_MAX, "a login may be delayed so long"
+    (tmp_path / "services").write_text("[shop]\nconnect_timeout=9\nrequire_auth=scram-sha-256\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    assert parameters_for(None, "service=shop", {}) == {}
+    assert "require_auth" not in parameters_for(A, "service=shop", {})
 
 
 @pytest.mark.costly
@@ -180,5 +210,5 @@ def test_a_pool_imports_neither_the_server_nor_the_other_library(module: str, ot
     program = f"import sys, shardforge.pool; assert 'psycopg' not in sys.modules; import shardforge.pool.{module}"
     loaded = subprocess.check_output([sys.executable, "-c", f"{program}; print(*sys.modules)"], text=True).split()
     ours = {name.split(".")[1] for name in loaded if name.startswith("shardforge.")}
-    assert ours == {"pool", "scheduler", "unpatched"}
+    assert ours == {"config", "errors", "pool", "scheduler", "unpatched"}
     assert other not in loaded

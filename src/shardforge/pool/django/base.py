@@ -1,4 +1,8 @@
-"""Django's PostgreSQL backend, with a `TenantPool` as its pool. `OPTIONS["pool"]` has the pool's arguments."""
+"""Django's PostgreSQL backend, with a `TenantPool` as its pool. `OPTIONS["pool"]` has the pool's arguments.
+
+Django has no setting for the class of its pool, so this uses private members of its backend. The extra
+`shardforge[django]` therefore pins its minor version.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,8 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]  # Django has
             if self.settings_dict["CONN_MAX_AGE"] != 0:
                 raise ImproperlyConfigured("CONN_MAX_AGE must be 0, so that each request checks out a connection.")
             parameters = self.get_connection_params() | {"autocommit": True}
-            pool = TenantPool(kwargs=parameters, configure=self._configure_connection, **options)
+            if self.settings_dict["CONN_HEALTH_CHECKS"]:
+                options = {"check": TenantPool.check_connection, **options}
+            pool = TenantPool(kwargs=parameters, open=False, configure=self._configure_connection, **options)
             self._connection_pools.setdefault(self.alias, pool)  # a pool that loses the race was never opened
         return super().pool
