@@ -149,7 +149,7 @@ def rows_of(connection: psycopg.Connection[Any], block: str) -> list[Any]:
 
 
 def test_the_schema_of_tenants_does_what_its_guide_says(connection: psycopg.Connection[Any]) -> None:
-    change, schema, work, login = blocks("guides/keys.md", "sql")
+    change, replicate, schema, work, login = blocks("guides/keys.md", "sql")
     rows_of(connection, schema)
     assert rows_of(connection, work) == [("ada@example.com", "Write the plan")]
     assert rows_of(connection, login) == [(7,)]
@@ -160,6 +160,9 @@ def test_the_schema_of_tenants_does_what_its_guide_says(connection: psycopg.Conn
     assert rows_of(connection, change)
     options = rows_of(connection, "SELECT reloptions FROM pg_class WHERE relname IN ('task', 'comment')")
     assert options == [(["shard_key=tenant_id"],)] * 2
+    rows_of(connection, replicate)
+    options = rows_of(connection, "SELECT reloptions FROM pg_class WHERE relname = 'currency'")
+    assert options == [(["sharding=replicated"],)]
 
 
 def test_the_guide_to_capacity_measures_a_sample(connection: psycopg.Connection[Any]) -> None:
