@@ -1,6 +1,6 @@
 """Implements `--shard-by`, which gives the cluster's tables the layout that `shardforge advise` proposes.
 
-The advice comes from the source, which has the statistics, but respects the shard keys that the cluster already has.
+The advice comes from the source, which has the statistics, but respects the layouts that the cluster already has.
 """
 
 from __future__ import annotations
@@ -38,10 +38,9 @@ class Layout:
         """Return a summary of the layout, and the parts of it that the migrated tables do not have yet."""
         here = read_database(lambda query: target.execute(query.encode()).fetchall())
         moving = left_out.others(here.tables)
-        tables = {
-            name: table._replace(shard_key=moving[name].shard_key) if name in moving else table
-            for name, table in self._there.tables.items()
-        }
+        tables = dict(self._there.tables)
+        for name in tables.keys() & moving.keys():
+            tables[name] = tables[name]._replace(shard_key=moving[name].shard_key, sharding=moving[name].sharding)
         database = Database(tables, here.default_shard_keys)
         advice = advise(database, self._tenancy(database))
         advice = advice._replace(proposals=tuple(one for one in advice.proposals if one.table.name in moving))

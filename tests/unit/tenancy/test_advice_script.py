@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from typer.testing import CliRunner
 
 from shardforge.cli.main import app
 from shardforge.encoding.keys import shard_key_prefix
+from shardforge.migration.layout import Layout
+from shardforge.migration.selection import Selection
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
 from shardforge.tenancy.advice import advise
@@ -93,6 +97,14 @@ def test_a_load_brings_replicated_tables_and_caches(connection):
     assert replicated.fetchall() == [("currency",)]
     caches = connection.execute("SELECT sequencename, cache_size FROM pg_sequences")
     assert dict(caches.fetchall()) == {"sale_id_seq": 100, "sale_line_seq": 1}
+
+
+def test_a_resumed_migration_keeps_a_table_that_was_replicated_on_the_cluster(connection):
+    connection.execute(tables("org", f"task: {to('org')}", f"quota: {to('org')}"))
+    layout = Layout(SimpleNamespace(rows=lambda query: connection.execute(query.encode()).fetchall()), "org")
+    connection.execute("ALTER TABLE quota SET (sharding = 'replicated')")  # the layout has read its source already
+    _, steps = layout.missing(connection, Selection())
+    assert [step.what for step in steps if "quota" in step.what or "task" in step.what] == ["shard key of public.task"]
 
 
 @pytest.mark.parametrize(
