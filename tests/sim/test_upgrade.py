@@ -81,6 +81,21 @@ async def going_back_amid_the_raise(cluster: Cluster) -> None:
     await asyncio.sleep(ROUNDS_SECONDS)
 
 
+def test_a_disk_from_before_the_raise_is_no_early_raise() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await upgrade_nodes(cluster, 1, 2)
+        twin = cluster[3].copy_to("copy")
+        await upgrade_nodes(cluster, 3)
+        await until(lambda: all_at(cluster, NEWEST))
+        await cluster[3].crash()
+        cluster[3].take_disk_of(twin, cluster[3].address)
+        await cluster[3].forget_copy()
+        assert cluster[3].version.pinned == OLDEST
+        await asyncio.sleep(ROUNDS_SECONDS)
+
+    assert not play_upgrade(scene)
+
+
 def test_a_node_that_goes_back_amid_the_raise_stops_it_and_frees_the_others() -> None:
     async def scene(cluster: Cluster) -> None:
         await going_back_amid_the_raise(cluster)

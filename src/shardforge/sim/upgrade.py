@@ -23,6 +23,7 @@ from shardforge.shard.state import command
 from shardforge.shard.transport import wire
 from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.cluster import SimNode
+from shardforge.sim.disks import SimDisk
 from shardforge.sim.network import RAFT, Parcel
 from shardforge.sim.world import World
 from shardforge.sql.catalog import codec
@@ -63,6 +64,7 @@ class Upgrade:
         self.violations: list[str] = []
         self._random = world.random
         self._nodes = nodes
+        self._pinned_disks: dict[SimNode, SimDisk] = {}
         for node in nodes:
             node.agent = PreviousAgent
         world.watchers.append(self._check)
@@ -89,8 +91,16 @@ class Upgrade:
         """Report the nodes that have not reached the newest version."""
         return [f"node {node.id} stays at an old version" for node in self._nodes if node.version.version < NEWEST]
 
+    def _has_pinned(self, node: SimNode) -> bool:
+        """Whether a node's disk is pinned, or was when a copy replaced it. No protocol can pin an earlier copy."""
+        if node.version.pinned > OLDEST:
+            self._pinned_disks[node] = node.disk
+        elif self._pinned_disks.get(node) is node.disk:
+            del self._pinned_disks[node]
+        return node in self._pinned_disks
+
     def _check(self, parcel: Parcel) -> None:
-        if all(node.version.pinned > OLDEST for node in self._nodes):
+        if sum(map(self._has_pinned, self._nodes)) == len(self._nodes):
             return
         found = [f"{form} is used too early" for form in _forms_in(parcel) if form not in _previous_forms()]
         if any(node.version.version > OLDEST for node in self._nodes):
