@@ -182,7 +182,7 @@ class Router:
         return is_foreign or (health is not None and link.used_at <= health.hung_at)
 
     def is_quiet(self, link: Link) -> bool:
-        """Whether a connection has been idle for so long that it must be tested."""
+        """Whether a connection has been idle for so long that it needs a health check."""
         return self.now() - link.used_at >= QUIET_SECONDS
 
     def note_hung(self, link: Link) -> None:

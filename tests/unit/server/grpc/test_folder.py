@@ -87,17 +87,18 @@ def test_a_folder_of_another_user_gets_no_connection(short, monkeypatch):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere grpcio knows the path")
 @given_by(check)
-async def test_grpcio_leaves_its_socket_to_a_thread_when_it_stops(node, client, *, monkeypatch):
+async def test_grpcio_leaves_its_socket_to_a_thread_when_it_stops(node, client, *, short, monkeypatch):
+    """The folder is in a private place, because in a shared one other nodes remove it once the server has stopped."""
     await client.execute("SELECT 1")
     found = []
 
     def remove(folder):
-        found.append((folder / SOCKET).exists())
+        found.append((folder.parent, (folder / SOCKET).exists()))
         folders.remove_folder(folder)
 
     monkeypatch.setattr("shardforge.server.grpc.gateway.remove_folder", remove)
     await gateway_of(node).stop(0)
-    assert found == [True]
+    assert found == [(short, True)]
 
 
 @given_by(check)
