@@ -18,7 +18,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.functions import bits
 from shardforge.sql.functions.arrays import basic as arrays
-from shardforge.sql.functions.contrib import fuzzystrmatch, hstore, intarray, pgcrypto, pgp
+from shardforge.sql.functions.contrib import fuzzystrmatch, hstore, intarray, metaphone, pgcrypto, pgp
 from shardforge.sql.functions.json import build
 from shardforge.sql.functions.numbers import number_format
 from shardforge.sql.functions.strings import encoding, normalization, text, text_format
@@ -72,6 +72,7 @@ CASES: dict[str, Callable[[], tuple[Any, Any]]] = {
     "replace": lambda: (text.replace("ab" * 1000, "ba", "x" * 3000), "a" + "x" * 3000 * 999 + "b"),
     "concatenation": lambda: (text.concatenate(LONG, "ä"), LONG + "ä"),
     "soundex": lambda: (fuzzystrmatch.soundex("1" * 3 * TIMES + "Robert"), "R163"),
+    "dmetaphone": lambda: (metaphone.dmetaphone("1" * TIMES + "Robert"), "RPRT"),
     "quote_literal": lambda: (
         text_format.quote_literal(MIXED),
         "E'" + MIXED.replace("'", "''").replace("\\", "\\\\") + "'",

@@ -32,6 +32,9 @@ async def test_a_bytewise_row_comparison_is_not_stored_as_a_collated_one(session
         "CREATE TABLE t (a int, b text DEFAULT textin(int4out(1)))",
         "CREATE TABLE t (a int CHECK (textin(int4out(a)) <> ''))",
         "CREATE INDEX ON people (hashenum(feeling))",
+        "CREATE TABLE t (a text CHECK (metaphone(a, 4) <> ''))",
+        "CREATE INDEX ON people (dmetaphone(name))",
+        "CREATE INDEX ON people (dmetaphone_alt(name))",
         "CREATE DOMAIN d AS mood CHECK (hashenum(VALUE) <> 0)",
         "CREATE TABLE t (a mood) PARTITION BY HASH (a by_label)",
     ],
@@ -39,7 +42,8 @@ async def test_a_bytewise_row_comparison_is_not_stored_as_a_collated_one(session
 async def test_a_new_built_in_function_waits_for_the_upgrade(session: Session, definition: str) -> None:
     for statement in (
         "CREATE TYPE mood AS ENUM ('sad')",
-        "CREATE TABLE people (feeling mood)",
+        "CREATE TABLE people (feeling mood, name text)",
+        "CREATE EXTENSION fuzzystrmatch",
         "CREATE OPERATOR CLASS by_label FOR TYPE anyenum USING hash AS FUNCTION 2 hashenumextended(anyenum, int8)",
     ):
         assert await answer(session, statement) == []
