@@ -9,7 +9,7 @@ from typing import Any, Final, final
 from librt.strings import read_i16_be, read_i32_be, read_i64_be
 from mypy_extensions import i64
 
-from shardforge.errors import NetworkError, QueryError, unsupported
+from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.session.settings.values import Settings
@@ -163,5 +163,5 @@ def expand(formats: Sequence[int], count: int, what: str) -> Sequence[int]:
         raise NetworkError(f"invalid message format: {len(formats)} {what} formats for {count} values", "08P01")
     for form in given:
         if form not in (0, 1):
-            raise unsupported(f"format code {form}")
+            raise QueryError(f"unsupported format code: {form}", "22023")
     return given

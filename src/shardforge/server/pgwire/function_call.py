@@ -6,7 +6,7 @@ src/backend/tcop/fastpath.c; chapter 55.2.5.
 
 from __future__ import annotations
 
-from shardforge.errors import NetworkError, QueryError, unsupported
+from shardforge.errors import NetworkError, QueryError
 from shardforge.server.formats import ParameterDecoder, decoded, encoder, expand
 from shardforge.server.pgwire import backend, frontend
 from shardforge.sql import pgdata
@@ -32,7 +32,7 @@ def _statement(session: Session, oid: int) -> tuple[str, tuple[int, ...]]:
     else:
         raise QueryError(f"function with OID {oid} does not exist", "42883")
     if not plain:
-        raise unsupported(f'calling function "{name}" via fastpath interface')
+        raise QueryError(f'cannot call function "{name}" via fastpath interface', "0A000")
     placeholders = ", ".join(f"${number}" for number in range(1, len(types) + 1))
     return f"SELECT {quote_qualified(schema, name)}({placeholders})", types
 

@@ -52,7 +52,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
     """Resolve a TypeName node within a statement."""
     location = node.get("location", 0)
     if node.get("setof"):
-        raise shared.unsupported("SETOF in this context", location)
+        raise shared.unsupported("SETOF in a cast or a column definition list", location)
     if node.get("pct_type"):
         raise shared.unsupported("%TYPE", location)
     oid, name = lookup_type(shared, strings(node["names"]), location)

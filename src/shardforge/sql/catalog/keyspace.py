@@ -542,13 +542,8 @@ def shard_key_skipper(oid: int) -> Callable[[bytes, int], int]:
         return _skip_escaped
     if kind == "xid8":
         return _skip_unsigned
-    if kind == "jsonb":
-        raise unsupported("reading a whole table by a shard key of type jsonb")
-    if kind == "numeric":
-        # Integral numerics are encoded as integers and others differently, so the key does not show the length.
-        raise unsupported("reading a whole table by a shard key of type numeric")
-    if not kind:
-        raise unsupported("reading a whole table by a shard key that is an array or a range")
+    if kind in ("jsonb", "numeric", ""):  # their keys do not show their length
+        raise unsupported("reading a whole table by a shard key that is jsonb, numeric, an array or a range")
     return lambda key, at: at + 1 + (width or 8) if key[at : at + 1] == b"\x02" else at + 1
 
 

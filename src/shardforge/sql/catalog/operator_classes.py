@@ -45,6 +45,13 @@ def refuse_index_method(name: str) -> None:
         raise QueryError(f'access method "{name}" is not of type TABLE', "55000")
 
 
+def check_table_method(name: str) -> None:
+    """Raises: 55000 or 42704 unless this is `heap`, the only table access method."""
+    refuse_index_method(name)
+    if name != "heap":
+        raise QueryError(f'access method "{name}" does not exist', "42704")
+
+
 @cache
 def _classes(method: str) -> tuple[OpclassRow, ...]:
     return tuple(row for row in pgdata.opclasses() if row.opcmethod == ACCESS_METHODS[method])

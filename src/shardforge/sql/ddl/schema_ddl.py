@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
@@ -38,7 +38,7 @@ async def create_schema(ddl: Ddl, node: Node, run: RunElement) -> str:
         return "CREATE SCHEMA"
     await new_schema(ddl, name, owner)
     ddl.inside = (name,)
-    for element in sorted(node.get("schemaElts", []), key=lambda found: _ORDER.index(_kind(found))):
+    for element in sorted(node.get("schemaElts", []), key=lambda found: _ORDER.index(next(iter(found)))):
         await run(ddl, _with_schema(element, name))
     ddl.inside = ()
     return "CREATE SCHEMA"
@@ -50,13 +50,6 @@ async def new_schema(ddl: Ddl, name: str, owner: int) -> Schema:
     schema = Schema(await ddl.new_oid(), checked_name(name), ddl.database_id, owner)
     await ddl.put(schema)
     return schema
-
-
-def _kind(element: Node) -> str:
-    (kind,) = element
-    if kind not in _ORDER:
-        raise unsupported("this element of CREATE SCHEMA")
-    return kind
 
 
 def check_schema_name(name: str) -> None:

@@ -29,6 +29,7 @@ from shardforge.sql.ddl.sequence_options import (
     apply_options,
     check_restart,
     integer_of,
+    new_sequence,
 )
 from shardforge.sql.ddl.tables.create_table import free_or_skip
 from shardforge.sql.ddl.tables.table_builder import column_named
@@ -59,7 +60,7 @@ async def create_sequence(ddl: Ddl, node: Node) -> str:
         temporary_session=schema.temporary_session,
         unlogged=relation.get("relpersistence") == "u",
     )
-    sequence = apply_options(ddl, sequence, definition_options(options), created=True)
+    sequence = await new_sequence(ddl, sequence, definition_options(options))
     given = options_by_name(options)
     if "owned_by" in given:
         sequence = replace(sequence, owned_by=_owner(ddl, sequence, given["owned_by"]))

@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
+from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.types import type_name
@@ -35,12 +36,10 @@ def integer_of(node: Node) -> int:
     raise QueryError("a sequence option takes an integer", "42601")
 
 
-def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: bool, identity: bool = False) -> Sequence:
+def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: bool) -> Sequence:
     """Return `base` with the options applied. The caller handles OWNED BY and RESTART. Raises: 22023, 42601."""
     given = options_by_name(options, ("as", "increment", "maxvalue", "minvalue", "start", "restart", "cache", "cycle"))
-    if created and given.get("restart") is not None:
-        raise unsupported("RESTART WITH for a new sequence", hint="Use START WITH.")
-    if identity and "as" in given:
+    if created and base.identity and "as" in given:
         raise QueryError("identity column type must be smallint, integer, or bigint", "22023")
     type_oid = base.type_oid
     if "as" in given:
@@ -77,6 +76,15 @@ def apply_options(ddl: Ddl, base: Sequence, options: list[Node], *, created: boo
         cache=cache,
         cycle=cycle,
     )
+
+
+async def new_sequence(ddl: Ddl, base: Sequence, options: list[Node]) -> Sequence:
+    """Apply the options of a new sequence, and store the position that RESTART WITH gives it. Raises: 22023, 42601."""
+    sequence = apply_options(ddl, base, options, created=True)
+    if (restart := options_by_name(options).get("restart")) is not None:
+        check_restart(sequence, integer_of(restart))
+        await ddl.store.sequences.place(sequence.storage_id, codec.Position(integer_of(restart), called=False))
+    return sequence
 
 
 def check_restart(sequence: Sequence, value: int) -> None:

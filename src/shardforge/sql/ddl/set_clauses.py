@@ -83,7 +83,7 @@ def check_named_objects(ddl: Ddl, settings: Iterable[tuple[str, str]]) -> None:
 
 
 def constant(node: Node) -> str:
-    """Convert one argument of SET to text."""
+    """Convert one argument of SET to text. Raises: 42601 for a parameter, which only our parser's grammar allows."""
     match node:
         case {"A_Const": {"sval": value}}:
             return str(value.get("sval", ""))
@@ -106,7 +106,7 @@ def constant(node: Node) -> str:
             return str(value)
         case {"Integer": value}:
             return str(value.get("ival", 0))
-    raise unsupported("this kind of value in SET")
+    raise QueryError(f'syntax error at or near "${node["ParamRef"].get("number", 0)}"', "42601")
 
 
 def _interval(text: str, modifiers: list[Node]) -> str:

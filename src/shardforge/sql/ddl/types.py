@@ -12,6 +12,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.typenames import WrittenType, domain_base_type
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, fields_of
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import lookup_name, position_of, shown, strings
 from shardforge.sql.types.registry import (
@@ -101,8 +102,8 @@ def type_name(ddl: Ddl, node: Node) -> WrittenType:
             return domain_base_type(ddl.catalog, oid, name, array=bool(node.get("arrayBounds")))
         found = find_type(oid)
     if found is None:
-        if ddl.catalog.relation(schema, name, ddl.search_path) is not None:
-            raise unsupported("a column of a composite type", position=position_of(node))
+        if isinstance(ddl.catalog.relation(schema, name, ddl.search_path), VirtualTable):
+            raise unsupported("the row type of a catalog table", position=position_of(node))
         raise QueryError(f'type "{shown(schema, name)}" does not exist', "42704", position=position_of(node))
     modifiers = [_modifier(item) for item in node.get("typmods", [])]
     typmod = typmod_in(found.oid, modifiers) if modifiers else -1

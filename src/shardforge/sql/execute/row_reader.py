@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from shardforge.errors import unsupported
 from shardforge.sql.catalog.descriptors import CTID_COLUMN, CTID_COLUMNS, DATED_CTID_COLUMN, Table
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
@@ -37,9 +36,7 @@ class RowReader:
         position, codec = stored_positions(table), codec_of(table)
         stored = [attnum for attnum in attnums if attnum > 0]
         special = [attnum for attnum in attnums if attnum <= 0]
-        for attnum in special:
-            if attnum not in _SPECIAL:
-                raise unsupported("this system column")
+        assert all(attnum in _SPECIAL for attnum in special), "the binder knows no other system column"
         self._fields: FieldReader | None = None
         if COMPILED and all(attnum in _FIELDS for attnum in special):
             self._fields = codec.reader([position[attnum] if attnum > 0 else _FIELDS[attnum] for attnum in attnums])

@@ -41,6 +41,7 @@ _GRAMMAR_ERRORS = {
     "MATCH PARTIAL not yet implemented": "0A000",
     "a column list with SET ": "0A000",
     "constraints cannot be altered to be NOT VALID": "0A000",
+    "current database cannot be changed": "0A000",
     "column number must be in range": "22023",
     "only string constants are supported in JSON_TABLE": "0A000",
     "unrecognized JSON encoding": "22023",

@@ -35,7 +35,7 @@ WITHOUT_EFFECT: Final = {
     "XMLPARSE": Clause(),
     "CASCADE": Clause("AlterDomainStmt.behavior DropSubscriptionStmt.behavior GrantRoleStmt.behavior"),
     "GRANTED BY": Clause(),
-    "GRANT ON LANGUAGE": Clause(),
+    "GRANT": Clause(),
     "CREATE DATABASE": Clause(),
     "CREATE SUBSCRIPTION": Clause(),
     "CREATE ROLE": Clause(options="sysid"),

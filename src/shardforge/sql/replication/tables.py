@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.errors import unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
@@ -58,7 +58,8 @@ class SentTable:
         by = [one for one in by if one.shown is shown]
         columns = sent_columns(shown, by[0].listed)
         if any(sent_columns(shown, one.listed) != columns for one in by):
-            raise unsupported(f'different column lists for table "{shown.name}" in different publications')
+            message = f'cannot use different column lists for table "{shown.name}" in different publications'
+            raise QueryError(message, "0A000")
         self.table, self.oid = table, shown.id
         change = ChangePlanner(catalog).of_table(table)
         writer = RowWriter(table, change.index_expressions, change.index_predicates)

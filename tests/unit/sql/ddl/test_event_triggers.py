@@ -103,11 +103,6 @@ async def test_a_rewrite_s_trigger_keeps_the_isolation_level(one: Session, two: 
     assert await run(two, "SELECT * FROM t, counter") == [(1, 11)], "the rewrite itself must see the newest rows"
 
 
-async def test_a_rewrite_for_an_access_method_is_unsupported(session: Session) -> None:
-    await run(session, "CREATE MATERIALIZED VIEW m AS SELECT 1")
-    assert await answer(session, "ALTER MATERIALIZED VIEW m SET ACCESS METHOD heap") == "0A000"
-
-
 async def test_only_a_superuser_can_switch_triggers_off(session: Session) -> None:
     await run_script(session, f"CREATE ROLE ann; ALTER DATABASE shardforge OWNER TO ann; {REFUSING}")
     await run(session, "SET ROLE ann")

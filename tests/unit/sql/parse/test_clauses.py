@@ -19,10 +19,17 @@ INDENTED = "xmlserialize(DOCUMENT '<a><b/></a>' AS text INDENT)"
 UNSUPPORTED = {
     "ALTER TABLE t ADD FOREIGN KEY (a, PERIOD b) REFERENCES t (a, PERIOD b)": "PERIOD in a foreign key",
     "ALTER TABLE t ADD UNIQUE (a, b WITHOUT OVERLAPS)": "WITHOUT OVERLAPS",
-    "ALTER TABLE t ADD c int GENERATED ALWAYS AS IDENTITY (RESTART 5)": "RESTART WITH for a new sequence",
-    "CREATE SEQUENCE n RESTART 5": "RESTART WITH for a new sequence",
     "ALTER TABLE t ADD c int OPTIONS (width '1')": "OPTIONS of a column",
     "ALTER DEFAULT PRIVILEGES GRANT SELECT ON LARGE OBJECTS TO ann": "ALTER DEFAULT PRIVILEGES ON LARGE OBJECTS",
+    **dict.fromkeys(
+        (
+            "GRANT ALL ON pg_class TO ann",
+            "GRANT SELECT ON pg_class TO ann WITH GRANT OPTION",
+            "REVOKE SELECT ON pg_class FROM ann, PUBLIC",
+        ),
+        'GRANT or REVOKE on the system catalog "pg_class"',
+    ),
+    "GRANT SELECT ON pg_authid TO ann": 'GRANT or REVOKE on the system catalog "pg_authid"',
     "SELECT json_scalar(1)": "JSON_SCALAR",
     f"SELECT {INDENTED}": "INDENT in XMLSERIALIZE",
 }

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import binds
 from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.scope import Node, Scope
@@ -111,7 +111,7 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
     target = scope.namespace[0].item
     table, name, variables = target.table, node["cursor_name"], scope.shared.env.variables
     if table is None:
-        raise unsupported("WHERE CURRENT OF on a view")
+        raise QueryError("WHERE CURRENT OF on a view is not implemented", "0A000")
     cursor = (variables and variables.find([name], scope.shared.catalog)) or Const(name, oids.TEXT)
     tests = []
     for position, part in enumerate(_key(table)):

@@ -260,7 +260,7 @@ def _record_to_row(
 ) -> Expression:
     relation = scope.shared.catalog.row_type(target)
     if not isinstance(expression, RowExpr) or relation is None:
-        raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
+        raise cannot_cast(scope, oids.RECORD, target, location)
     given, count = expression.args, len(scope.shared.definition.columns(relation))
     has_too_many = len(given) > count
     if has_too_many or (len(given) < count and not scope.shared.is_stored):  # the type may have gained columns since

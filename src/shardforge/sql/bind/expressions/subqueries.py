@@ -36,11 +36,8 @@ _FORBIDDEN = {
 def _query(scope: Scope, node: Node) -> tuple[Query, Scope]:
     from shardforge.sql.bind.query.select import bind_query
 
-    inner = node["subselect"].get("SelectStmt")
-    if inner is None:
-        raise scope.shared.unsupported("this subquery", node.get("location", 0))
     child = Scope(scope.shared, scope)
-    return bind_query(child, inner), child
+    return bind_query(child, node["subselect"]["SelectStmt"]), child
 
 
 @binds("SubLink")
@@ -61,10 +58,9 @@ def _bind_subquery(scope: Scope, node: Node) -> Expression:
     (column,) = query.outputs
     if kind == "EXPR_SUBLINK":
         return Subquery("scalar", query, column.type, None, outer, column.typmod)
-    if kind == "ARRAY_SUBLINK":
-        array = column.type if is_sub_array(column.type) else array_over(scope, column.type, location)
-        return Subquery("array", query, array, None, outer)
-    raise scope.shared.unsupported("this kind of subquery", location)
+    assert kind == "ARRAY_SUBLINK", "the grammar has no other subquery"
+    array = column.type if is_sub_array(column.type) else array_over(scope, column.type, location)
+    return Subquery("array", query, array, None, outer)
 
 
 def _outputs(scope: Scope, query: Query) -> list[Expression]:

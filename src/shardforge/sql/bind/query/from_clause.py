@@ -149,8 +149,7 @@ def _bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[NamespaceEntry
             item, visible = bind_item(scope, inner["relation"])
             sample(scope, item, inner)
             return item, visible
-        raise scope.shared.unsupported(kind)
-    raise AssertionError("a FROM item has a kind")
+    raise AssertionError("the grammar has no other FROM item")
 
 
 # ---------------------------------------------------------------- named relations

@@ -95,8 +95,6 @@ def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry])
             message = f'recursive query "{name}" must not contain data-modifying statements'
             raise scope.shared.error(message, "42P19", location)
         return _bind_change(scope, node, entry, kind)
-    if kind != "SelectStmt":
-        raise scope.shared.unsupported("this statement in WITH", location)
     select = query["SelectStmt"]
     if recursive and _mentions(select, name):
         return _bind_recursive(scope, node, entry, select, before)

@@ -18,9 +18,11 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.query.from_items import TABLE_OID
+from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.catalog.descriptors import Domain, Routine, Sequence, Table, UserType, View
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import MAINTAIN_SINCE, PRIVILEGES, Grant, as_stored, spelled_out
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.privileges import (
     COLUMN_RIGHTS,
     OWNER_RIGHTS,
@@ -32,6 +34,7 @@ from shardforge.sql.catalog.privileges import (
     options_of,
     rights_of,
 )
+from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import extension_function, functions_of, with_functions
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
@@ -78,7 +81,8 @@ async def grant(ddl: Ddl, node: Node) -> str:
     change = change_of(ddl, node)
     _refuse_for_catalogs(node, change, object_rights, columns)
     extension_functions: dict[int, set[int]] = {}
-    for found in list(_targets(ddl, node)):
+    keeps_select = object_rights == "r" and not (columns or change.option) and (change.adds or 0 not in change.grantees)
+    for found in list(_targets(ddl, node, skip_public_catalogs=keeps_select)):
         if (extension := ddl.catalog.extensions.owner_of(found.id)) is not None:
             extension_functions.setdefault(extension.id, set()).add(found.id)
             continue
@@ -165,8 +169,11 @@ def rights_named(node: Node, kind: str) -> tuple[str, Mapping[str, str]]:
 # ---- resolving the targets -----------------------------------------------------------------------
 
 
-def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
-    """Resolve the objects that the statement names. Raises the appropriate error for a missing one."""
+def _targets(ddl: Ddl, node: Node, *, skip_public_catalogs: bool) -> Iterable[Securable]:
+    """Resolve the objects that the statement names. Raises the appropriate error for a missing one.
+
+    Catalogs have no access lists. Those that PUBLIC reads can be skipped if the statement changes nobody's access.
+    """
     kind = node["objtype"]
     if node.get("targtype") == "ACL_TARGET_ALL_IN_SCHEMA":
         for name in strings(node["objects"]):
@@ -175,7 +182,10 @@ def _targets(ddl: Ddl, node: Node) -> Iterable[Securable]:
         return
     for item in node["objects"]:
         if "RangeVar" in item:
-            yield _relation(ddl, item["RangeVar"], kind)
+            found = find_existing(ddl, item["RangeVar"])
+            is_public = isinstance(found, VirtualTable) and found.name not in FOR_SUPERUSERS
+            if not (is_public and skip_public_catalogs and kind == "OBJECT_TABLE"):
+                yield _relation(found, kind)
         elif kind == "OBJECT_SCHEMA":
             yield ddl.catalog.schema_for_lookup(item["String"]["sval"], ddl.search_path)
         elif kind == "OBJECT_DATABASE":
@@ -212,8 +222,7 @@ def _type(ddl: Ddl, names: list[str], kind: str) -> UserType:
     return found
 
 
-def _relation(ddl: Ddl, node: Node, kind: str) -> Table | View | Sequence:
-    found = find_existing(ddl, node)
+def _relation(found: Relation, kind: str) -> Table | View | Sequence:
     if kind == "OBJECT_SEQUENCE" and not isinstance(found, Sequence):
         raise QueryError(f'"{found.name}" is not a sequence', "42809")
     if isinstance(found, (Table, View, Sequence)):

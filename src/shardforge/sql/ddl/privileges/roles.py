@@ -67,7 +67,7 @@ def _changes(ddl: Ddl, options: list[Node]) -> tuple[dict[str, Any], dict[str, l
         elif name in ("addroleto", "rolemembers", "adminmembers"):
             lists[name] = [item["RoleSpec"] for item in arg["List"]["items"]]
         elif name not in ignored_options("CREATE ROLE"):
-            raise unsupported(f'role option "{name}"')
+            raise QueryError(f'unrecognized role option "{name}"', "42601")
     return fields, lists
 
 

@@ -24,6 +24,7 @@ from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.catalog.snapshot import real_schema_name
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment, require_schemas, stores_bindings
 from shardforge.sql.ddl.extensions.guards import check_reusable
@@ -223,6 +224,8 @@ def _body(node: Node, options: dict[str, Any]) -> tuple[str, bool]:
 def _statement_text(statement: Node) -> str:
     if "ReturnStmt" in statement:
         return f"SELECT {deparse_expression(statement['ReturnStmt']['returnval'])}"
+    if statement.keys().isdisjoint(("SelectStmt", "InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt")):
+        raise QueryError(f"{command_name(statement)} is not yet supported in unquoted SQL function body", "0A000")
     return deparse_statement(statement)
 
 

@@ -12,6 +12,7 @@ from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.operator_classes import check_table_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.final_lock import try_locks, waits_ms
 from shardforge.sql.ddl.backfill.rewrite import rewrite
@@ -122,6 +123,14 @@ async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
 async def set_tablespace(ddl: Ddl, table: Table, command: Node) -> Table:
     """Validate SET TABLESPACE, which accepts only the default tablespace. Raises: 42704, 22023."""
     check_tablespace(command["name"])
+    return table
+
+
+async def set_access_method(ddl: Ddl, table: Table, command: Node) -> Table:
+    """Validate SET ACCESS METHOD. Every table already has the only method. Raises: 42809, 42704, 55000."""
+    if table.partitioning is not None:
+        raise QueryError("cannot change access method of a partitioned table", "42809")
+    check_table_method(command.get("name", "heap"))
     return table
 
 

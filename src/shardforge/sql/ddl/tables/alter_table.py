@@ -89,6 +89,7 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_ResetOptions": (5, options.tune_column),
     "AT_SetStorage": (5, options.tune_column),
     "AT_SetTableSpace": (5, options.set_tablespace),
+    "AT_SetAccessMethod": (5, options.set_access_method),
     "AT_SetLogged": (5, options.set_logged),
     "AT_SetUnLogged": (5, options.set_logged),
     "AT_ClusterOn": (5, options.cluster_on),

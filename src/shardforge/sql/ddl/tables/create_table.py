@@ -14,11 +14,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Schema, Sharding, Table
-from shardforge.sql.catalog.operator_classes import refuse_index_method
+from shardforge.sql.catalog.operator_classes import check_table_method
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
@@ -86,7 +86,7 @@ async def create_table(ddl: Ddl, node: Node) -> str:
             case {"TableLikeClause": like}:
                 likes.append(await copy_like(ddl, like, definition))
             case _:
-                raise unsupported("this element of CREATE TABLE")
+                raise AssertionError("the grammar has no other element of CREATE TABLE")
     parents = [] if parent is not None else await read_parents(ddl, node, temporary=bool(schema.temporary_session))
     inherited = merge(ddl, parents, definition) if parents else None
     layout = None if parent is None else layout_in_force(ddl.catalog, parent)
@@ -122,10 +122,7 @@ async def _lock_partition_parent(ddl: Ddl, node: Node) -> Table | None:
 def _refuse(node: Node) -> None:
     if "accessMethod" in node and "partspec" in node:
         raise QueryError("specifying a table access method is not supported on a partitioned table", "0A000")
-    method = node.get("accessMethod", "heap")
-    refuse_index_method(method)
-    if method != "heap":
-        raise QueryError(f'access method "{method}" does not exist', "42704")
+    check_table_method(node.get("accessMethod", "heap"))
     check_tablespace(node.get("tablespacename", DEFAULT_TABLESPACE))
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.collations import collatable, order_of
 from shardforge.sql.catalog.descriptors import Column
@@ -462,4 +462,4 @@ def read_constraint(
             )
         )
         return None
-    raise unsupported(f"constraint {kind.removeprefix('CONSTR_')}")
+    raise AssertionError(f"{kind} is not a table constraint")

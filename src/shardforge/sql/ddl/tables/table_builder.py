@@ -28,7 +28,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find_existing, schema_of, shown, split_name, strings
 from shardforge.sql.ddl.privileges.statement_rights import require_references
-from shardforge.sql.ddl.sequence_options import apply_options
+from shardforge.sql.ddl.sequence_options import new_sequence
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
     ColumnDefinition,
@@ -212,7 +212,7 @@ async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, colum
         if option["DefElem"]["defname"] in ("logged", "unlogged"):
             base = replace(base, unlogged=option["DefElem"]["defname"] == "unlogged")
             options.remove(option)
-    return apply_options(ddl, base, options, created=True, identity=bool(wanted.identity))
+    return await new_sequence(ddl, base, options)
 
 
 def _explicit_sequence_name(ddl: Ddl, table: Table, options: list[Node], taken: list[str]) -> str | None:

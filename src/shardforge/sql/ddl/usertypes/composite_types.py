@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.sql.catalog.bindings import BoundRow
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
@@ -74,8 +74,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
             if is_nondeterministic(columns[-1].collation):  # a unique index may compare these rows bytewise
                 refuse_stored(ddl, found)
             continue
-        if kind not in ("AT_DropColumn", "AT_AlterColumnType"):
-            raise unsupported("this form of ALTER TYPE")
+        assert kind in ("AT_DropColumn", "AT_AlterColumnType"), "the grammar has no other command for attributes"
         name = command["name"]
         if kind == "AT_DropColumn" and command.get("missing_ok") and all(name != column.name for column in columns):
             ddl.notice(f'column "{name}" of relation "{found.name}" does not exist, skipping')

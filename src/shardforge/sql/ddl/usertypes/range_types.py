@@ -14,14 +14,17 @@ from shardforge.sql.catalog.collations import column_order, order_of
 from shardforge.sql.catalog.descriptors import RangeType
 from shardforge.sql.catalog.object_names import reject_user_class
 from shardforge.sql.catalog.operator_classes import class_named, default_class
+from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.names import checked_name, split_name, strings
+from shardforge.sql.ddl.names import checked_name, lookup_name, split_name, strings
+from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.definition import check_collation
 from shardforge.sql.ddl.types import type_name
 from shardforge.sql.ddl.usertypes.common import creation_place, is_taken
 from shardforge.sql.stored.chosen_names import NAME_MAX
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
+from shardforge.versions import ClusterVersion, too_early
 
 _ATTRIBUTES: Final = frozenset(
     ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
@@ -101,16 +104,26 @@ def _names(node: Node) -> list[str]:
 
 
 def _subtype_diff(ddl: Ddl, names: list[str], subtype: int) -> int:
-    """Resolve the subtype_diff function, which must be built in. Raises: 0A000, 42883, 42P17."""
-    for row in pgdata.procs_named(names[-1]):
-        if row.proargtypes == (subtype, subtype):
-            if row.prorettype != oids.FLOAT8:
-                raise QueryError(f"range subtype diff function {names[-1]} must return type double precision", "42P17")
-            return row.oid
-    if any(known.row.proargtypes == (subtype, subtype) for known in ddl.catalog.routines.named(names[-1])):
-        raise unsupported("a user-defined subtype_diff function", hint="Omit it: it only serves GiST indexes.")
-    shown = format_type(subtype, None)
-    raise QueryError(f"function {'.'.join(names)}({shown}, {shown}) does not exist", "42883")
+    """Resolve the subtype_diff function. It is recorded for dumps, and never called. Raises: 42883, 42P17, 42501."""
+    schema, name = lookup_name(ddl, names)
+    built_in = pgdata.procs_named(name) if schema in (None, "pg_catalog") else ()
+    own = {routine.id: routine for routine in candidates(ddl, schema, name) if routine.kind == "f"}
+    rows = [*built_in, *map(row_of, own.values())]
+    row = next((one for one in rows if one.proargtypes == (subtype, subtype)), None)
+    type_shown = format_type(subtype, None)
+    function = f"{'.'.join(names)}({type_shown}, {type_shown})"
+    if row is None:
+        raise QueryError(f"function {function} does not exist", "42883")
+    if row.prorettype != oids.FLOAT8:
+        raise QueryError(f"range subtype diff function {function} must return type double precision", "42P17")
+    if row.provolatile != "i":
+        raise QueryError(f"range subtype diff function {function} must be immutable", "42P17")
+    if row.oid in own:
+        if ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:  # older nodes would let DROP remove it
+            raise too_early("a user-defined subtype_diff function", ClusterVersion.V0_7)
+        if ddl.ctx.access is not None:
+            ddl.ctx.access.require(own[row.oid], "X")
+    return row.oid
 
 
 def _multirange_name(name: str) -> str:

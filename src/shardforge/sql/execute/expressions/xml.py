@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.coercion import category
@@ -143,7 +143,7 @@ def _namespaces(prefixes: Sequence[str], uris: Sequence[Any]) -> dict[str, str]:
     if None in uris:
         raise QueryError("namespace URI must not be null", "22004")
     if "" in prefixes:
-        raise unsupported("DEFAULT namespace")
+        raise QueryError("DEFAULT namespace is not supported", "0A000")
     return dict(zip(prefixes, uris, strict=True))
 
 

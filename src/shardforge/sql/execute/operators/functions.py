@@ -195,10 +195,8 @@ def _transition_table_source(index: int) -> SetFunction:
     return values
 
 
-def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
-    """Compile a built-in function that returns `record`, whose columns are declared at the call site."""
-    columns = [Column(*column) for column in call.columns]
-    read = table_reader(call.name, columns) or record_reader(call.name, columns)
+def _record_source(call: tree.Call, read: Callable[..., Iterable[Any]], checks: Sequence[Function]) -> SetFunction:
+    """Compile a built-in function that converts its result to the columns declared at the call site."""
     arguments = [compile_expression(arg, {}) for arg in call.args]
 
     def checked(ctx: Any, record: Any) -> Any:
@@ -220,11 +218,16 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
 def _declared_source(function: Expression, types: tuple[int, ...], checks: Sequence[Function]) -> SetFunction:
     """Compile a source of records whose columns only the query declares. `checks` are the columns' domain checks."""
     if isinstance(function, tree.Call) and function.columns and function.proc < FIRST_USER_OID:
-        return _record_source(function, checks)
+        columns = [Column(*column) for column in function.columns]
+        read = table_reader(function.name, columns) or record_reader(function.name, columns)
+        if read is not None:
+            return _record_source(function, read, checks)
     source, width = _values_of(function), len(types)
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         records: Any = source(row, ctx)
+        if isinstance(records, Iterator):  # `unnest`, whose records are in memory but can be iterated only once
+            records = list(records)
         try:
             for batch in batches_of(records):
                 for record in batch:

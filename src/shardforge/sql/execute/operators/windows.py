@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Any, Final
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.accumulators import accumulator
@@ -82,8 +82,7 @@ class Window(Operator):
         if call.aggregate is not None:
             return self._aggregate(call.aggregate, layout)
         function = window_function(call.name)
-        if function is None:
-            raise unsupported(f"window function {call.name}")
+        assert function is not None, "every built-in window function is implemented"
         arguments, frames = row_function(call.args, layout), self._frames  # capturing `self` would create a cycle
 
         def compute(rows: Sequence[Row], extended_rows: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:

@@ -213,12 +213,12 @@ def _records(
 
 def record_reader(
     function: str, columns: Sequence[Column]
-) -> Callable[[EvalContext, str | Jsonb | None], Iterator[tuple[Any, ...]]]:
-    """Return the row reader for a JSON function with a column definition list. Raises: 0A000 for others."""
+) -> Callable[[EvalContext, str | Jsonb | None], Iterator[tuple[Any, ...]]] | None:
+    """Return the row reader for a JSON function with a column definition list, or None for other functions."""
     if function in POPULATING:
         return _populate_reader(function, columns)
     if function not in _FUNCTIONS:
-        raise unsupported(f"function {function} with a column definition list")
+        return None
 
     def one(ctx: EvalContext, value: str | Jsonb | None) -> Iterator[tuple[Any, ...]]:
         if value is None:

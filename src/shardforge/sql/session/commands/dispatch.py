@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from shardforge.errors import TransactionError, unsupported
+from shardforge.errors import TransactionError
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.ddl import execute_ddl
@@ -191,15 +191,6 @@ async def _notify(
     return Outcome("NOTIFY")
 
 
-async def _refused(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
-    raise unsupported(_UNSUPPORTED[next(iter(prepared.node))])
-
-
-_UNSUPPORTED = {
-    "MergeStmt": "MERGE",
-    "LoadStmt": "LOAD",
-}
-
 _HANDLERS: dict[str, Run] = {
     "TransactionStmt": blocks.run,
     "VariableSetStmt": set_parameter.run,
@@ -223,5 +214,4 @@ _HANDLERS: dict[str, Run] = {
     "SelectStmt": query_tables.create,
     **dict.fromkeys(("InsertStmt", "UpdateStmt", "DeleteStmt"), rules.run),
     "RefreshMatViewStmt": query_tables.refresh,
-    **dict.fromkeys(_UNSUPPORTED, _refused),
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from shardforge.errors import QueryError, TransactionError, unsupported
+from shardforge.errors import QueryError, TransactionError
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.parse import Node
@@ -88,11 +88,10 @@ def _assign(session: TransactionControl, node: Node) -> Outcome:
         settings.set(name, settings.show(name), local=local)
     elif _is_form(node, "TRANSACTION"):
         set_modes(session, node["args"])
-    elif _is_form(node, "SESSION CHARACTERISTICS"):
+    else:
+        assert _is_form(node, "SESSION CHARACTERISTICS"), "SET TRANSACTION SNAPSHOT does not assign a setting"
         for mode, value in modes_in(node["args"]):
             settings.set(f"default_{mode}", value)
-    else:
-        raise unsupported(f"SET {name}")
     return Outcome("RESET" if kind.startswith("VAR_RESET") else "SET")
 
 
