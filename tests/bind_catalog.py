@@ -12,9 +12,10 @@ from typing import Any
 from shardforge.ids import TableId
 from shardforge.sql.bind import BindEnvironment, bind_statement, resolve_type_name
 from shardforge.sql.bind.tree import BoundStatement, Query
-from shardforge.sql.catalog.descriptors import Check, Column, Database, Schema, Sequence, Sharding, Table, View
+from shardforge.sql.catalog.descriptors import Check, Column, Database, Schema, Sequence, Table, View
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse
 from shardforge.sql.virtual import virtual_tables
 

@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.opclasses.base import Operator
 from shardforge.sql.opclasses.queries import Region

@@ -22,12 +22,13 @@ from shardforge.backup.dependencies import Dependencies
 from shardforge.backup.names import Names, Object, cut, described, readings, unquoted
 from shardforge.backup.omissions import Notices, Omitted
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Policy, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Check, Column, Policy, Schema, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.references import (

@@ -9,8 +9,9 @@ import msgspec
 from msgspec import inspect
 from msgspec.structs import replace
 
-from shardforge.sql.catalog.descriptors import Column, Policy, Routine, Sharding, Table, View
+from shardforge.sql.catalog.descriptors import Column, Policy, Routine, Table, View
 from shardforge.sql.catalog.kinds import Descriptor
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.stored.references import FIELDS, Kind, Reference, pruned, references, rewritten
 
 WITHOUT_OIDS = {

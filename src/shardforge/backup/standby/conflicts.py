@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.descriptors import ForeignKey, Table, Trigger
+from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.kinds import Change, Descriptor
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.lock_view import LockView

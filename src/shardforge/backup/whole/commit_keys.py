@@ -17,10 +17,11 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import NO_TABLE
 from shardforge.ids import TableId
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.stored_rows import put_locked
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.oid_map import OidMap
 from shardforge.sql.types.oids import BYTEA

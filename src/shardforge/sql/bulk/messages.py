@@ -15,8 +15,9 @@ from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.stored.reg_values import UNCHANGED, RegMap
 from shardforge.sql.types.base import TypeSettings, has_ascii_ctype, reported_version, revision_of
 from shardforge.sql.types.xml import option_of

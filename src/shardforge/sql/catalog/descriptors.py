@@ -23,6 +23,7 @@ from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, Recorded, StoredLetters
+from shardforge.sql.catalog.table_parts import ForeignKey, Sharding
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
 from shardforge.versions import OLDEST, ClusterVersion, Declared
 
@@ -84,30 +85,6 @@ class Column(msgspec.Struct, frozen=True):
         return self.not_null and not (self.not_null_constraint and self.not_null_constraint.no_inherit)
 
 
-class ForeignKey(msgspec.Struct, frozen=True):
-    """A foreign key of this table to `target`.
-
-    Actions: 'a' no action, 'r' restrict, 'c' cascade, 'n' set null, 'd' set default.
-    """
-
-    oid: int
-    name: str
-    columns: tuple[int, ...]
-    target: TableId
-    target_columns: tuple[int, ...]
-    on_delete: str = "a"
-    on_update: str = "a"
-    match_full: bool = False
-    deferrable: bool = False
-    initially_deferred: bool = False
-    validated: bool = True
-    delete_columns: tuple[int, ...] = ()
-    """The columns that ON DELETE SET NULL or SET DEFAULT sets. Empty means all."""
-    parent: int = 0
-    """The foreign key of the partitioned table from which this one was cloned."""
-    enforced: bool = True
-
-
 class Check(msgspec.Struct, frozen=True):
     """A CHECK constraint."""
 
@@ -117,13 +94,6 @@ class Check(msgspec.Struct, frozen=True):
     validated: bool = True
     no_inherit: bool = False
     enforced: bool = True
-
-
-class Sharding(msgspec.Struct, frozen=True):
-    """The layout of a table's keys: 'hash' of the primary key, 'range' order, or 'colocated' by `shard_key`."""
-
-    kind: str
-    shard_key: tuple[int, ...] = ()
 
 
 class Trigger(msgspec.Struct, frozen=True):

@@ -17,7 +17,6 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
-    ForeignKey,
     Policy,
     RangeType,
     Role,
@@ -47,6 +46,7 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.versions import OLDEST, ClusterVersion
 
 

@@ -18,11 +18,12 @@ import msgspec
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
-from shardforge.sql.catalog.descriptors import SUPERUSER, Column, Sharding, Table
+from shardforge.sql.catalog.descriptors import SUPERUSER, Column, Table
 from shardforge.sql.catalog.grants import AccessList, Grant
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import PG_TOAST, CatalogSnapshot
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.types import oids
 
 PAGE: Final = 2048

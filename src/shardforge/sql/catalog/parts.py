@@ -11,9 +11,10 @@ from typing import Any
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.scheduler.shared_map import SharedMap
-from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Sequence, Table, Trigger, UserType, View
+from shardforge.sql.catalog.descriptors import Check, Domain, Sequence, Table, Trigger, UserType, View
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.catalog.table_parts import ForeignKey
 
 Constraint = Index | Check | ForeignKey
 Holder = Table | Domain

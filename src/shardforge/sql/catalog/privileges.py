@@ -12,7 +12,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/acl.c, catalog/aclchk.c.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Set
+from collections.abc import Container, Iterable, Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -36,7 +36,7 @@ from shardforge.sql.catalog.kinds import BY_STRUCT, kind_name
 from shardforge.sql.catalog.named_objects import (
     NamedObject,
 )
-from shardforge.sql.catalog.roles import MAINTAIN_ALL, READ_ALL_DATA, WRITE_ALL_DATA, memberships
+from shardforge.sql.catalog.roles import MAINTAIN_ALL, MONITOR, READ_ALL_DATA, WRITE_ALL_DATA, memberships
 from shardforge.sql.catalog.routines import extension_function
 from shardforge.sql.types.values import Array
 
@@ -288,3 +288,32 @@ def intersect_access(catalog: CatalogSnapshot, then: Access | None, now: Access 
     if then is None:
         return Access(catalog, now.role, now.roles, present=now)
     return Access(catalog, now.role, then.roles & now.roles, then.path, now)
+
+
+# ---- built-in functions --------------------------------------------------------------------------
+
+# Source: PostgreSQL 15, src/backend/catalog/system_functions.sql.
+_FOR_SUPERUSERS: Final = frozenset(
+    {
+        *("lo_export", "lo_import", "pg_backup_start", "pg_backup_stop", "pg_config", "pg_create_restore_point"),
+        *("pg_current_logfile", "pg_hba_file_rules", "pg_ident_file_mappings", "pg_log_backend_memory_contexts"),
+        *("pg_ls_dir", "pg_promote", "pg_read_binary_file", "pg_read_file", "pg_reload_conf", "pg_rotate_logfile"),
+        *("pg_show_all_file_settings", "pg_show_replication_origin_status", "pg_stat_file", "pg_stat_have_stats"),
+        *("pg_stat_statements_reset", "pg_switch_wal", "pg_wal_replay_pause", "pg_wal_replay_resume"),
+    }
+)
+_FAMILIES_FOR_SUPERUSERS: Final = ("pg_replication_origin_", "pg_stat_reset")
+_FAMILY_FOR_MONITORS: Final = "pg_ls_"
+
+
+def may_call(name: str, roles: Container[int]) -> bool:
+    """Whether a non-superuser with the privileges of `roles` may call a built-in function."""
+    if name in _FOR_SUPERUSERS or name.startswith(_FAMILIES_FOR_SUPERUSERS):
+        return False
+    return not name.startswith(_FAMILY_FOR_MONITORS) or MONITOR in roles
+
+
+def check_call(name: str, access: Access | None) -> None:
+    """Raises: 42501 unless the user may call a built-in function."""
+    if access is not None and not may_call(name, access.roles):
+        raise QueryError(f"permission denied for function {name}", "42501")

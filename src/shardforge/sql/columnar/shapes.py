@@ -11,7 +11,8 @@ import hashlib
 
 import msgspec
 
-from shardforge.sql.catalog.descriptors import Sharding, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.columnar.layout import type_in_copy
 
 

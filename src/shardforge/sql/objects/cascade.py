@@ -15,8 +15,9 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.catalog.descriptors import ForeignKey, Table, View
+from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.objects.addresses import Address, Located, address_of, creation_order
 from shardforge.sql.objects.graph import Edge, Graph, unique_indexes
 from shardforge.sql.objects.identities import describe

@@ -28,12 +28,13 @@ from shardforge.sql.bind.partitions import attnums_in
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.functions.system.partitions import hash_collation
 from shardforge.sql.plan.lost_keys import may_lose_keys
 from shardforge.sql.plan.table_changes import (

@@ -22,9 +22,10 @@ from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tables import NEXTVAL
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.statistics import DatabaseStatistics
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.plan.constants import GivenConstants
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.table_changes import TableChange

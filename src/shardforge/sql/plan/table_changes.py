@@ -11,11 +11,12 @@ from dataclasses import dataclass, field, replace
 from shardforge.sql.bind.effects import Effects, summary
 from shardforge.sql.bind.expressions.domain_nulls import NOWHERE, NullPaths, passing_nulls
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import InheritanceMap
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.catalog.replication.publishing import Refusal
+from shardforge.sql.catalog.table_parts import ForeignKey
 
 
 @dataclass(frozen=True, slots=True)

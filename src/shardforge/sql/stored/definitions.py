@@ -10,7 +10,7 @@ from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.resolution import resolve_operator
-from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Table, Trigger
+from shardforge.sql.catalog.descriptors import Check, Domain, Table, Trigger
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext, value_table
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.indexes import Index, IndexColumn
@@ -19,6 +19,7 @@ from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.expressions import as_declared, columns_in, has_columns
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid

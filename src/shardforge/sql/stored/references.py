@@ -39,6 +39,7 @@ from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn,
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.pgdata import EXTENSION_OIDS, extensions
 from shardforge.sql.types.registry import find_type
@@ -488,7 +489,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     },
     IndexColumn: _KEY_COLUMN,
     d.Check: {"oid": _OWN, "expression": _expression},
-    d.ForeignKey: {"oid": _OWN, "target": _LINK, "parent": _optional(_CLONE_OF)},
+    ForeignKey: {"oid": _OWN, "target": _LINK, "parent": _optional(_CLONE_OF)},
     d.Trigger: {
         "oid": _OWN,
         "routine": _USE,

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Table, UserType
+from shardforge.sql.catalog.descriptors import Check, Domain, Table, UserType
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import OWN, Descent
 from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.objects.graph import unique_indexes
 from shardforge.sql.pgdata import btree_operators
 from shardforge.sql.stored.expressions import as_declared, columns_in

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.contexts import expressions_of
 from shardforge.sql.catalog.expressions.uses import relations_named, routines_named
-from shardforge.sql.catalog.guarded_functions import may_call
+from shardforge.sql.catalog.privileges import may_call
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import MONITOR
 from shardforge.sql.catalog.routines import INPUT_MODES, extension_function, row_of

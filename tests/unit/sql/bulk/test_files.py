@@ -18,8 +18,9 @@ from shardforge.sql.bulk.entries import EntryMaker
 from shardforge.sql.bulk.messages import MadeFile, Twice
 from shardforge.sql.bulk.runs import Runs
 from shardforge.sql.bulk.terms import TermMaker
-from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import recorded

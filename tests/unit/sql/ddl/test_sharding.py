@@ -9,7 +9,8 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.catalog.descriptors import Sharding, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
 from tests.inprocess import MEMORY, run, run_each, running_node, session_of

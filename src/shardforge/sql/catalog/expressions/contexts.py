@@ -11,13 +11,14 @@ from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from shardforge.sql.catalog.descriptors import Column, Domain, Routine, Sharding, Table, View
+from shardforge.sql.catalog.descriptors import Column, Domain, Routine, Table, View
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import Sharding
 
 VALUE: Final = 1
 """The id of the column that represents VALUE while a domain's check is bound."""

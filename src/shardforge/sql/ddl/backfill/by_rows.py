@@ -25,12 +25,13 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Check, Column, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_workers import are_distinct, copy_by_files

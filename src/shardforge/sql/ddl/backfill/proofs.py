@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, ForeignKey, Table
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
     EQUAL,
@@ -38,6 +38,7 @@ from shardforge.sql.catalog.partitioning import (
     PartitionColumn,
     bound_encoder,
 )
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.expressions import compile_expression

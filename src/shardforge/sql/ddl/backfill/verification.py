@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import columns_of_index, keep_referenced, verify_distinct, verify_foreign_key
 from shardforge.sql.ddl.context import Ddl

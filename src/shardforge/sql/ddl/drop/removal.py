@@ -18,12 +18,13 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog import codec, kinds
-from shardforge.sql.catalog.descriptors import CompositeType, Database, ForeignKey, Routine, Table
+from shardforge.sql.catalog.descriptors import CompositeType, Database, Routine, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.events.record import Drop

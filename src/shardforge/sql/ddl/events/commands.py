@@ -14,10 +14,11 @@ from typing import Any, Final, NamedTuple, override
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import kinds
-from shardforge.sql.catalog.descriptors import CompositeType, ForeignKey, Table, fields_of
+from shardforge.sql.catalog.descriptors import CompositeType, Table, fields_of
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import BY_SYNTAX, ObjectKind
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.events.record import Command, Record

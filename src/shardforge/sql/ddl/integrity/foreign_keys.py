@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from shardforge.sql.bind.partitions import attnums_in, partitions_of, with_partitions
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.ddl.backfill.by_rows import Row, has_rows
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.integrity.findings import Finding, Subject

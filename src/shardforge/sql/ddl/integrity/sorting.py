@@ -11,7 +11,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Sharding, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.ddl.backfill.by_rows import Row, scan_rows
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.ordering import sort_by_first

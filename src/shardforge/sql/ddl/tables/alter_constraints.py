@@ -11,9 +11,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Check, ForeignKey, Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Check, Table
 from shardforge.sql.catalog.indexes import Index, identifying_index
 from shardforge.sql.catalog.inheritance import Descent
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import (
     build_index,

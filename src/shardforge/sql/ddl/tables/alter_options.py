@@ -10,9 +10,10 @@ from msgspec.structs import replace
 
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
-from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Sequence, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.operator_classes import check_table_method
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.final_lock import try_locks, waits_ms
 from shardforge.sql.ddl.backfill.rewrite import rewrite

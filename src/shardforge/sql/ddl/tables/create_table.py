@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.catalog.descriptors import Schema, Sharding, Table
+from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.operator_classes import check_table_method
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable

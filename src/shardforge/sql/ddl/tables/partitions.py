@@ -23,7 +23,7 @@ from shardforge.sql.bind.partitions import attnums_in, partitions_of
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bulk.formulas import Belongs, Level, Row
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Table, Trigger
+from shardforge.sql.catalog.descriptors import Check, Column, Table, Trigger
 from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.object_names import own_class
@@ -38,6 +38,7 @@ from shardforge.sql.catalog.partitioning import (
     bound_encoder,
     overlapping,
 )
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     build_index,

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Sharding
+from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.ddl.context import Node
 from shardforge.sql.parse.options import constant_text
 from shardforge.sql.stored.layouts import REPLICATED, shard_key_names

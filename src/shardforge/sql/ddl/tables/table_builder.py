@@ -20,10 +20,11 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import is_nondeterministic
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Sequence, Table
+from shardforge.sql.catalog.descriptors import Check, Column, Sequence, Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import default_class
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find_existing, schema_of, shown, split_name, strings

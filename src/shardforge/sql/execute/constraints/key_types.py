@@ -15,10 +15,11 @@ from shardforge.encoding.letters import lower_keeping_dotted_i
 from shardforge.encoding.storedtypes import DOTTED_CITEXT
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Column, ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import column_of, encoded_type, has_older_entries
 from shardforge.sql.catalog.sharing.libraries import older_orders, stored_indexes
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import recorded, unrecorded
 from shardforge.sql.types.collation.values import value_key

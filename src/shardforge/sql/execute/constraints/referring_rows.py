@@ -15,9 +15,10 @@ from typing import Any
 from shardforge.ids import Bounds
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.operator_classes import is_inverted
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter

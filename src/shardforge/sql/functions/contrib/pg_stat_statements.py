@@ -12,7 +12,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from shardforge.scheduler.yielding import each, wait_here
-from shardforge.sql.catalog.guarded_functions import check_call
+from shardforge.sql.catalog.privileges import check_call
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US

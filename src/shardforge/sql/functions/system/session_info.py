@@ -10,7 +10,7 @@ from collections.abc import Callable
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.guarded_functions import check_call
+from shardforge.sql.catalog.privileges import check_call
 from shardforge.sql.catalog.roles import DROPPED_ROLE
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.functions.context import EvalContext

@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 
 from shardforge.errors import QueryError, abridged, unsupported
 from shardforge.scheduler.yielding import each, wait_here
-from shardforge.sql.catalog.guarded_functions import check_call
+from shardforge.sql.catalog.privileges import check_call
 from shardforge.sql.catalog.relations import DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, ListedFile
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.guarded_functions import check_call
+from shardforge.sql.catalog.privileges import check_call
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.values import Record

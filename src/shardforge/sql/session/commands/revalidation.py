@@ -12,7 +12,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Check, ForeignKey
+from shardforge.sql.catalog.descriptors import Check
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.ddl.context import begin_ddl

@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Table, Trigger
+from shardforge.sql.catalog.descriptors import Check, Table, Trigger
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome

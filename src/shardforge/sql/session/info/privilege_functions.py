@@ -17,9 +17,16 @@ from shardforge.sql.bind.rights import FOR_SUPERUSERS
 from shardforge.sql.catalog.descriptors import Role, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.grants import MAINTAIN, spelled_out
-from shardforge.sql.catalog.guarded_functions import may_call
 from shardforge.sql.catalog.large_objects import LargeObject
-from shardforge.sql.catalog.privileges import Securable, column_rights, grants_of, may_maintain, options_of, rights_of
+from shardforge.sql.catalog.privileges import (
+    Securable,
+    column_rights,
+    grants_of,
+    may_call,
+    may_maintain,
+    options_of,
+    rights_of,
+)
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import administers, may_become, memberships
