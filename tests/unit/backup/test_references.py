@@ -23,6 +23,7 @@ WITHOUT_OIDS = {
     "Check": "name",
     "Collation": "name provider locale ctype encoding library order version comment",
     "Column": "id name typmod identity missing not_null_constraint semantics",
+    "ColumnStorage": "mode compression",
     "CompositeType": "name version comment column_comments",
     "Database": "name comment ctype collate provider locale text_order connection_limit revision version_changes"
     " letters",
@@ -66,7 +67,7 @@ WITHOUT_OIDS = {
     "Sharding": "kind shard_key",
     "Subscription": "name connection shown_connection publications slot synchronous_commit skip version comment",
     "Table": "letters name sharding version comment column_comments temporary_session epoch options constraint_comments"
-    " on_commit replica_identity truncated_epoch written_epoch text_order type_comment",
+    " on_commit replica_identity truncated_epoch written_epoch text_order type_comment column_storage",
     "Trigger": "name timing events columns arguments enabled old_table new_table comment constraint_comment",
     "View": "name version search_path comment column_comments temporary_session options check_option extension"
     " former_names type_comment",

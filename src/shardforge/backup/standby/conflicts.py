@@ -32,7 +32,7 @@ _RETRY_SECONDS: Final = 0.5
 _HARMLESS_FIELDS: Final = ("version", "comment", "type_comment", "column_comments", "acl", "column_acls")
 """The fields of any relation that can change without affecting readers. See also `_ADDITIVE_FIELDS`."""
 _ADDITIVE_FIELDS: Final = (
-    *("indexes", "foreign_keys", "triggers", "partitions"),
+    *("indexes", "foreign_keys", "triggers", "partitions", "column_storage"),
     *("referenced_by", "foreign_keys_off", "constraint_comments", "options", "row_estimate", "readable_from"),
 )
 """More fields that can change without affecting readers, provided that the table has lost none of its parts.

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, Recorded, StoredLetters
-from shardforge.sql.catalog.table_parts import ForeignKey, Sharding
+from shardforge.sql.catalog.table_parts import ColumnStorage, ForeignKey, Sharding
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
 from shardforge.versions import OLDEST, ClusterVersion, Declared
 
@@ -45,6 +45,9 @@ SUPERUSER = 10
 TEMPLATE1, TEMPLATE0, POSTGRES_DATABASE = 1, 4, 5
 DEFAULT_CTYPE = "C.UTF-8"
 """The LC_CTYPE of new databases. It classifies letters by Unicode."""
+
+_INFORMATIVE: Final = Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)
+"""Declares a field that affects no result other than that of a catalog query."""
 
 
 class Column(msgspec.Struct, frozen=True):
@@ -127,7 +130,7 @@ class Trigger(msgspec.Struct, frozen=True):
     comment: str | None = None
     parent: int = 0
     """The trigger of the partitioned table from which this one was cloned."""
-    constraint_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
+    constraint_comment: Annotated[str | None, _INFORMATIVE] = None
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -226,6 +229,8 @@ class Table(msgspec.Struct, frozen=True):
     """The comment on the row type."""
     replicated: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
     """Whether every process caches the rows (`sharing.replicated`). `sharding` is then 'range'."""
+    column_storage: Annotated[dict[int, ColumnStorage], _INFORMATIVE] = {}
+    """By attnum. It is not part of `Column`, because a change of `columns` ends change feeds and reads of the past."""
 
     @property
     def is_view(self) -> bool:
@@ -239,6 +244,10 @@ class Table(msgspec.Struct, frozen=True):
         names.update(key.name for key in self.foreign_keys)
         names.update(column.not_null_constraint.name for column in self.columns if column.not_null_constraint)
         return names
+
+    def storage_of(self, column_id: int) -> ColumnStorage:
+        """A column's STORAGE and COMPRESSION."""
+        return self.column_storage.get(column_id, ColumnStorage())
 
     def stored(self) -> tuple[object, ...]:
         """The fields that decide how rows are stored and read."""
@@ -280,7 +289,7 @@ class View(msgspec.Struct, frozen=True):
     former_names: tuple[str, ...] = ()
     """Aliases under which release 0.5.0 kept pre-rename names: `t` for a relation, `t()` for its columns."""
     bindings: StoredBindings = None
-    type_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
+    type_comment: Annotated[str | None, _INFORMATIVE] = None
 
     def has_option(self, name: str) -> bool:
         """Whether a boolean option is on, in any valid spelling."""
@@ -423,7 +432,7 @@ class CompositeType(msgspec.Struct, frozen=True):
     version: int = 1
     comment: str | None = None
     acl: AccessList = None
-    column_comments: Annotated[dict[int, str], Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = {}
+    column_comments: Annotated[dict[int, str], _INFORMATIVE] = {}
 
     @property
     def type_oid(self) -> int:

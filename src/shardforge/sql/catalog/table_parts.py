@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from shardforge.ids import TableId
@@ -36,3 +38,16 @@ class Sharding(msgspec.Struct, frozen=True):
 
     kind: str
     shard_key: tuple[int, ...] = ()
+
+
+class ColumnStorage(msgspec.Struct, frozen=True):
+    """A column's STORAGE and COMPRESSION, as written in SQL. They have no effect, and are kept for dumps."""
+
+    mode: str = ""
+    compression: str = ""
+
+
+STORAGE_MODES: Final = {"plain": "p", "external": "e", "extended": "x", "main": "m"}
+"""pg_attribute.attstorage for each mode."""
+COMPRESSION_METHODS: Final = {"pglz": "p", "lz4": "l"}
+"""pg_attribute.attcompression for each method."""

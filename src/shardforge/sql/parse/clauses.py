@@ -29,7 +29,6 @@ _FEATURE_NAMES: Final = {
     "CONSTR_FOREIGN.pk_with_period": "PERIOD in a foreign key",
     "CONSTR_PRIMARY.without_overlaps": "WITHOUT OVERLAPS",
     "CONSTR_UNIQUE.without_overlaps": "WITHOUT OVERLAPS",
-    "ColumnDef.compression": "COMPRESSION of a column",
     "ColumnDef.fdwoptions": "OPTIONS of a column",
     "CreateOpClassStmt.isDefault": "a DEFAULT operator class",
     "DefElem.defaction": "ADD, SET or DROP in OPTIONS",

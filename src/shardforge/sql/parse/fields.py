@@ -166,7 +166,7 @@ _RELATIONS: Final = {
     "AlterTableMoveAllStmt": "orig_tablespacename new_tablespacename objtype roles",
     "AlterTableStmt": "relation:RangeVar cmds objtype missing_ok",
     "ClusterStmt": "relation:RangeVar indexname params",
-    "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints storage_name",
+    "ColumnDef": "colname typeName:TypeName raw_default collClause:CollateClause constraints storage_name compression",
     "CreateSeqStmt": "sequence:RangeVar options if_not_exists",
     "CreateStatsStmt": "defnames stat_types exprs relations if_not_exists",
     "CreateStmt": "relation:RangeVar tableElts inhRelations partbound:PartitionBoundSpec partspec:PartitionSpec"

@@ -23,6 +23,7 @@ from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import GLOBAL_TABLESPACE, SEQUENCE_COLUMNS, VirtualContext
 from shardforge.sql.catalog.snapshot import PG_TOAST, SYSTEM_SCHEMAS, CatalogSnapshot
+from shardforge.sql.catalog.table_parts import COMPRESSION_METHODS, STORAGE_MODES
 from shardforge.sql.stored.chosen_names import column_labels
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.layouts import shown_options
@@ -285,10 +286,21 @@ def _with_labels(reader: Reader, type_oid: int, stored: str) -> Array:
     return Array((output_function(type_oid, reader.settings)(input_function(type_oid, STORED_TEXT)(stored)),))
 
 
+def _storage(table: Table, column_id: int) -> dict[str, str]:
+    """The fields of pg_attribute that a column's STORAGE and COMPRESSION override, also in the table's indexes."""
+    storage = table.column_storage.get(column_id)
+    if storage is None:
+        return {}
+    fields = {"attcompression": COMPRESSION_METHODS.get(storage.compression, "")}
+    return fields | {"attstorage": STORAGE_MODES[storage.mode]} if storage.mode else fields
+
+
 def _column(snapshot: CatalogSnapshot, relation: Table | View | CompositeType, column: Column) -> Record:
     if column.dropped:
         return _attribute(relation.id, column.id, column.name, 0, attisdropped=True, attlen=0, attalign="i")
     fields: dict[str, Any] = {"atttypid": column.domain} if column.domain else {}
+    if isinstance(relation, Table):
+        fields |= _storage(relation, column.id)
     if isinstance(relation, Table) and relation.bound is not None:
         fields |= {"attislocal": False, "attinhcount": 1}
     elif isinstance(relation, Table) and relation.inheritance is not None:
@@ -368,10 +380,11 @@ def _index_attributes(snapshot: CatalogSnapshot, table: Table, index: Index) -> 
     labels = column_labels(snapshot, table, index.columns)
     for number, (part, label) in enumerate(zip(index.columns, labels, strict=True), start=1):
         typmod = by_id[part.column_id].typmod if part.column_id else -1
-        yield _attribute(index.id, number, label, part.type_oid, atttypmod=typmod)
+        yield _attribute(index.id, number, label, part.type_oid, atttypmod=typmod, **_storage(table, part.column_id))
     for number, column_id in enumerate(index.include, start=len(index.columns) + 1):
         column = by_id[column_id]
-        yield _attribute(index.id, number, column.name, column.type_oid, atttypmod=column.typmod)
+        storage = _storage(table, column_id)
+        yield _attribute(index.id, number, column.name, column.type_oid, atttypmod=column.typmod, **storage)
 
 
 @cached_rows_of("pg_attrdef", by_relation=True)

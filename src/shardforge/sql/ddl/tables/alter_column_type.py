@@ -52,6 +52,7 @@ from shardforge.sql.ddl.replication.dependents import check_not_filtered
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_options import sharding_for
+from shardforge.sql.ddl.tables.column_storage import without_storage
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.in_use import check_unused_column
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
@@ -98,7 +99,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
     refuse_stored(ddl, table)
     new = table
     for column in columns.values():
-        new = build.replace_column(new, column.new)
+        new = without_storage(build.replace_column(new, column.new), column.new.id)
         _check_default(ddl, column.new)
     rewritten = {i: column for i, column in columns.items() if not column.kept}
     new = with_text_order(ddl, table, _rebind_dependents(ddl, table, new, set(columns), rewrites=bool(rewritten)))

@@ -23,8 +23,9 @@ from shardforge.sql.ddl.expressions import refuse_virtual
 from shardforge.sql.ddl.names import schema_of
 from shardforge.sql.ddl.replication.dependents import naming
 from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.column_storage import checked_compression, checked_mode, with_storage
 from shardforge.sql.ddl.tables.row_keys import with_row_key
-from shardforge.sql.ddl.tables.storage_options import changed_options, check_storage, kept, named_options, sharding_of
+from shardforge.sql.ddl.tables.storage_options import changed_options, kept, named_options, sharding_of
 from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.stored.layouts import LAYOUT_OPTIONS, REPLICATED, inherited_layout, is_shard_key_type, own_layout
 from shardforge.sql.types.registry import format_type
@@ -112,13 +113,23 @@ async def set_options(ddl: Ddl, table: Table, command: Node) -> Table:
 
 
 async def tune_column(ddl: Ddl, table: Table, command: Node) -> Table:
-    """Validate a column's SET STATISTICS, SET STORAGE, or SET or RESET (...), which have no effect. Raises: 42703."""
+    """Validate a column's SET STATISTICS, or SET or RESET (...), which have no effect. Raises: 42703."""
     if "name" not in command:
         raise QueryError("cannot refer to non-index column by number", "0A000")
-    column = build.existing_column(table, command["name"])
-    if command["subtype"] == "AT_SetStorage":
-        check_storage(command["def"]["String"]["sval"], column.type_oid)
+    build.existing_column(table, command["name"])
     return table
+
+
+async def set_column_storage(ddl: Ddl, table: Table, command: Node) -> Table:
+    """Record a column's SET STORAGE or SET COMPRESSION. Raises: 42703, 22023, 0A000."""
+    column, name = build.existing_column(table, command["name"]), command["def"]["String"]["sval"]
+    storage = table.storage_of(column.id)
+    if command["subtype"] == "AT_SetStorage":
+        storage = replace(storage, mode=checked_mode(ddl, name, column.type_oid, column.domain))
+    else:
+        storage = replace(storage, compression=checked_compression(ddl, name, column.type_oid, column.domain))
+    new = with_storage(ddl, table, column.id, storage)
+    return table if new == table else await ddl.revise(new)
 
 
 async def set_tablespace(ddl: Ddl, table: Table, command: Node) -> Table:

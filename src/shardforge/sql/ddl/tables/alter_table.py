@@ -87,7 +87,8 @@ _COMMANDS: Final[dict[str, tuple[int, Command]]] = {
     "AT_SetStatistics": (5, options.tune_column),
     "AT_SetOptions": (5, options.tune_column),
     "AT_ResetOptions": (5, options.tune_column),
-    "AT_SetStorage": (5, options.tune_column),
+    "AT_SetStorage": (5, options.set_column_storage),
+    "AT_SetCompression": (5, options.set_column_storage),
     "AT_SetTableSpace": (5, options.set_tablespace),
     "AT_SetAccessMethod": (5, options.set_access_method),
     "AT_SetLogged": (5, options.set_logged),
@@ -231,6 +232,7 @@ async def _alter(ddl: Ddl, node: Node, *, is_locked: bool = False) -> str:
 _MATERIALIZED_VIEW_COMMANDS: Final = frozenset(
     {"AT_ChangeOwner", "AT_SetStatistics", "AT_SetOptions", "AT_ResetOptions", "AT_SetStorage", "AT_SetRelOptions"}
     | {"AT_ResetRelOptions", "AT_DropCluster", "AT_ClusterOn", "AT_SetTableSpace", "AT_SetAccessMethod"}
+    | {"AT_SetCompression"}
 )
 
 

@@ -15,11 +15,12 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.collations import collatable, order_of
-from shardforge.sql.catalog.descriptors import Column
+from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.object_names import collation_named
+from shardforge.sql.catalog.table_parts import ColumnStorage
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, lookup_name, position_of, strings
-from shardforge.sql.ddl.tables.storage_options import check_storage
+from shardforge.sql.ddl.tables.column_storage import checked_compression, checked_mode
 from shardforge.sql.ddl.types import column_type, serial_type
 from shardforge.sql.types.registry import format_type
 
@@ -51,10 +52,11 @@ class ColumnDefinition:
     collation: str = ""
     comment: str | None = None
     domain: int = 0
+    storage: ColumnStorage = field(default_factory=ColumnStorage)
 
     @classmethod
-    def inherited(cls, column: Column) -> ColumnDefinition:
-        """The definition that a partition or child table inherits from its parent's column."""
+    def inherited(cls, column: Column, parent: Table | None = None) -> ColumnDefinition:
+        """The definition that a table inherits from a column of its `parent`, or from an attribute of its type."""
         return cls(
             column.name,
             column.type_oid,
@@ -65,6 +67,7 @@ class ColumnDefinition:
             virtual=column.virtual,
             collation=column.collation,
             domain=column.domain,
+            storage=ColumnStorage() if parent is None else parent.storage_of(column.id),
         )
 
 
@@ -205,8 +208,10 @@ def read_column(ddl: Ddl, node: Node, table: str, into: Definition) -> ColumnDef
         type_oid, typmod, domain = column_type(ddl, node["typeName"], name)
     column = ColumnDefinition(name, type_oid, typmod, domain=domain, serial=bool(serial), not_null=bool(serial))
     column.collation = column_collation(ddl, node, type_oid, domain)
-    if "storage_name" in node:
-        check_storage(node["storage_name"], type_oid)
+    column.storage = ColumnStorage(
+        checked_mode(ddl, node["storage_name"], type_oid, domain) if "storage_name" in node else "",
+        checked_compression(ddl, node["compression"], type_oid, domain) if "compression" in node else "",
+    )
     into.columns.append(column)
     _Constraints(table, column, into, nullability=True if serial else None).read(
         [item["Constraint"] for item in node.get("constraints", [])]

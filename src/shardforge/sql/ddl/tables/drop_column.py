@@ -12,6 +12,7 @@ from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.backfill.row_conversion import copied_columns
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.column_storage import without_storage
 from shardforge.sql.ddl.tables.text_orders import with_new_row_keys
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow, with_own_rows
 
@@ -31,7 +32,7 @@ async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
         identity="",
         missing=None,
     )
-    table = build.replace_column(table, gone)
+    table = without_storage(build.replace_column(table, gone), column.id)
     comments = {k: v for k, v in table.column_comments.items() if k != column.id}
     table = replace(table, layouts=(*table.layouts, build.row_layout(table)), column_comments=comments)
     table = replace(

@@ -23,6 +23,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import are_alike
 from shardforge.sql.ddl.names import find_existing
 from shardforge.sql.ddl.tables import table_builder as build
+from shardforge.sql.ddl.tables.column_storage import merged_storage
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
     ColumnDefinition,
@@ -80,7 +81,7 @@ def merge(ddl: Ddl, parents: list[Table], into: Definition) -> InheritedDefiniti
         for column in build.visible_columns(parent):
             existing = columns.get(column.name)
             if existing is None:
-                columns[column.name] = ColumnDefinition.inherited(column)
+                columns[column.name] = ColumnDefinition.inherited(column, parent)
                 inherited.columns[column.name] = Descent(1, local=False)
             else:
                 _merge_inherited(ddl, existing, column, conflicts, parent)
@@ -123,6 +124,7 @@ def _merge_inherited(
     """
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
     _check_mergeable(ddl, merged, column, "inherited column")
+    merged.storage = merged_storage(column.name, merged.storage, parent.storage_of(column.id))
     if (merged.generated_text is None) != (column.generated is None) or merged.virtual != column.virtual:
         raise QueryError(f'inherited column "{column.name}" has a generation conflict', "42804")
     merged.not_null = merged.not_null or column.is_not_null_inherited
@@ -158,6 +160,7 @@ def _merge_local_columns(
             detail = "User-specified column moved to the position of the inherited column."
             ddl.notice(f'moving and merging column "{column.name}" with inherited definition', detail=detail)
         _check_mergeable(ddl, existing, column, "column")
+        column.storage = merged_storage(column.name, existing.storage, column.storage)
         has_default = column.default is not None or column.default_text is not None or column.serial
         _check_generated(ddl, existing, column, has_default=has_default)
         column.not_null = column.not_null or existing.not_null

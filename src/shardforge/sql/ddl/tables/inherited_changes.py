@@ -49,6 +49,7 @@ from shardforge.sql.stored.not_nulls import not_null_named
 Alter = Callable[[Ddl, Node], Awaitable[str]]
 _SAME: Final = frozenset(
     {"AT_AlterColumnType", "AT_ColumnDefault", "AT_SetExpression", "AT_DropExpression", "AT_ValidateConstraint"}
+    | {"AT_SetStorage"}
 )
 """Commands that run once on each descendant. Added and dropped columns and CHECKs propagate level by level instead."""
 

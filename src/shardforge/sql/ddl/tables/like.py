@@ -14,6 +14,7 @@ from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, View
 from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.kinds import unsupported_for
+from shardforge.sql.catalog.table_parts import ColumnStorage
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, range_name, schema_of
@@ -32,12 +33,14 @@ from shardforge.sql.stored.not_nulls import not_nulls
 
 # The bits of the parser's `options` field, one per INCLUDING clause. `wanted` below is a mask of them.
 COMMENTS: Final = 1
+COMPRESSION: Final = 2
 CONSTRAINTS: Final = 4
 DEFAULTS: Final = 8
 GENERATED: Final = 16
 IDENTITY: Final = 32
 INDEXES: Final = 64
 STATISTICS: Final = 128
+STORAGE: Final = 256
 
 
 async def copy_like(ddl: Ddl, node: Node, into: Definition) -> tuple[Table, int]:
@@ -96,6 +99,7 @@ async def _source(ddl: Ddl, node: Node) -> Table:
 
 
 def _column(ddl: Ddl, source: Table, column: Column, including: int) -> ColumnDefinition:
+    storage = source.storage_of(column.id)
     copied = ColumnDefinition(
         column.name,
         column.type_oid,
@@ -103,6 +107,9 @@ def _column(ddl: Ddl, source: Table, column: Column, including: int) -> ColumnDe
         not_null=column.not_null,
         collation=column.collation,
         domain=column.domain,
+        storage=ColumnStorage(
+            storage.mode if including & STORAGE else "", storage.compression if including & COMPRESSION else ""
+        ),
     )
     if including & DEFAULTS:
         copied.default_text = column.default

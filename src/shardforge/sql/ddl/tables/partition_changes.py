@@ -44,6 +44,7 @@ _PROPAGATED_COMMANDS: Final = frozenset(
         *not_null.PASSED_DOWN,
         "AT_SetExpression",
         "AT_DropExpression",
+        "AT_SetStorage",
         "AT_ValidateConstraint",
         "AT_AlterConstraint",
     }

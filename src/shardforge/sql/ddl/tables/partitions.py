@@ -320,7 +320,7 @@ def lineage(ddl: Ddl, table: Table) -> set[int]:
 def inherited(parent: Table, into: Definition) -> None:
     """Add the parent's columns, checks and keys to the definition of a new partition."""
     for column in build.visible_columns(parent):
-        into.columns.append(ColumnDefinition.inherited(column))
+        into.columns.append(ColumnDefinition.inherited(column, parent))
     into.checks += [
         CheckDefinition(check.name, None, text=check.expression, inherited=True, enforced=check.enforced)
         for check in parent.checks

@@ -11,12 +11,10 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.sql import pgdata
 from shardforge.sql.catalog.table_parts import Sharding
 from shardforge.sql.ddl.context import Node
 from shardforge.sql.parse.options import constant_text
 from shardforge.sql.stored.layouts import REPLICATED, shard_key_names
-from shardforge.sql.types.registry import format_type, type_by_oid
 
 _INT_MAX: Final = 2**31 - 1
 _BOOLEANS: Final = ("true", "false", "on", "off", "yes", "no", "t", "f", "y", "n", "1", "0")
@@ -200,14 +198,3 @@ def sharding_of(options: dict[str, str], columns: dict[str, int], default: str) 
     if len(set(ids)) != len(ids):
         raise QueryError("a column appears twice in shard_key", "42701")
     return Sharding("colocated", tuple(ids))
-
-
-def check_storage(name: str, type_oid: int) -> None:
-    """Validate a column's STORAGE setting, which has no effect. Raises: 22023, 0A000."""
-    kind = name.lower()
-    if kind not in ("plain", "external", "extended", "main", "default"):
-        raise QueryError(f'invalid storage type "{name}"', "22023")
-    rows = (row for row in (*pgdata.types(), *pgdata.extension_types()) if row.oid == type_oid)
-    is_plain = type_by_oid(type_oid).kind == "e" or any(row.typstorage == "p" for row in rows)
-    if is_plain and kind not in ("plain", "default"):
-        raise QueryError(f"column data type {format_type(type_oid)} can only have storage PLAIN", "0A000")

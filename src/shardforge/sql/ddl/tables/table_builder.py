@@ -30,6 +30,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find_existing, schema_of, shown, split_name, strings
 from shardforge.sql.ddl.privileges.statement_rights import require_references
 from shardforge.sql.ddl.sequence_options import new_sequence
+from shardforge.sql.ddl.tables.column_storage import with_storage
 from shardforge.sql.ddl.tables.definition import (
     CheckDefinition,
     ColumnDefinition,
@@ -146,7 +147,8 @@ async def add_column(ddl: Ddl, table: Table, definition: ColumnDefinition, extra
     if definition.comment is not None:
         comments = {**comments, column_id: definition.comment}
     hidden = [c for c in table.columns if c.hidden]
-    return replace(table, columns=(*others, column, *hidden), column_comments=comments)
+    table = replace(table, columns=(*others, column, *hidden), column_comments=comments)
+    return with_storage(ddl, table, column_id, definition.storage)
 
 
 def add_default(ddl: Ddl, table: Table, definition: ColumnDefinition, sequences: list[Sequence]) -> Table:
